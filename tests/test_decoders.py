@@ -17,7 +17,9 @@ from oarlock.raft import Configuration, Member, decode_configuration, encode_con
 from oarlock.server.kv import commands
 from oarlock.server.kv.errors import MalformedCommand
 from oarlock.storage import DataDir, MemoryFiles
-from oarlock.wire import decode_batch, decode_handshake, decode_messages
+from oarlock.wire.entries import decode_batch
+from oarlock.wire.handshake import decode_handshake
+from oarlock.wire.messages import decode_messages
 from tests.library.test_replica import Counter
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import oarlock
-from oarlock.host import keep_from_children
+from oarlock.host.forks import keep_from_children
 from oarlock.server.processes import PortReservation
 from tests.polling import PATIENCE, eventually
 
@@ -113,7 +113,7 @@ def test_a_child_keeps_a_file_that_reuses_the_number_of_a_members_file(tmp_path:
 
 WITHOUT_INODES = """
 import asyncio, os, socket, stat, sys
-from oarlock.host import keep_connection_from_children
+from oarlock.host.forks import keep_connection_from_children
 
 async def main():
     with socket.create_server(("127.0.0.1", 0)) as server:

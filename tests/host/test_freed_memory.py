@@ -11,7 +11,7 @@ import pytest
 
 COPY_IN_PIECES = """
 import resource, sys
-from oarlock.host import keep_freed_memory
+from oarlock.host.malloc_tuning import keep_freed_memory
 
 if sys.argv[1] == "keep":
     keep_freed_memory()

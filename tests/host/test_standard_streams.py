@@ -7,7 +7,7 @@ import pytest
 
 SCRIPT = """
 import os, sys
-from oarlock.host import fill_standard_streams
+from oarlock.host.standard_streams import fill_standard_streams
 fill_standard_streams()
 print("printed")
 print("complaint", file=sys.stderr)

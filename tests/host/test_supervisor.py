@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from oarlock.host import Supervisor
+from oarlock.host.supervisor import Supervisor
 
 
 @pytest.fixture(params=["path", "abstract"])

@@ -5,7 +5,7 @@ import codecs
 import pytest
 
 from oarlock.errors import UsageError
-from oarlock.host import decode_text, read_text
+from oarlock.host.text_files import decode_text, read_text
 
 TEXT = 'name = "käse"\nother = 1\n'
 

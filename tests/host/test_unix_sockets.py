@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.host import bind_socket, remove_socket, server_name, socket_path
+from oarlock.host.unix_sockets import bind_socket, remove_socket, server_name, socket_path
 
 
 def test_all_forms_of_etcds_urls_name_a_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

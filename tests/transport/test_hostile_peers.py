@@ -14,17 +14,9 @@ import pytest
 from oarlock.raft.messages import Message
 from oarlock.testing.transport_suite import GROUP, Inbox, probe
 from oarlock.transport import TcpTransport, dialing, inbound, tcp
-from oarlock.wire import (
-    FrameKind,
-    FrameReader,
-    Hello,
-    HelloAccepted,
-    HelloRejected,
-    decode_handshake,
-    encode_frame,
-    encode_handshake,
-    encode_messages,
-)
+from oarlock.wire.framing import FrameKind, FrameReader, encode_frame
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, decode_handshake, encode_handshake
+from oarlock.wire.messages import encode_messages
 from tests.polling import until
 from tests.transport.test_tcp import closing, member_of, started, status_with
 

@@ -12,16 +12,8 @@ from oarlock.errors import UsageError
 from oarlock.raft.types import Configuration, Member
 from oarlock.transport import TcpTransport, ask_to_join, invitation_for
 from oarlock.transport.joining import RetryLater
-from oarlock.wire import (
-    FrameKind,
-    Hello,
-    HelloAccepted,
-    HelloRejected,
-    Join,
-    JoinResponse,
-    encode_frame,
-    encode_handshake,
-)
+from oarlock.wire.framing import FrameKind, encode_frame
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, JoinResponse, encode_handshake
 from tests.transport.test_tcp import closing, member_of, started
 
 NEW = "http://127.0.0.1:23999"

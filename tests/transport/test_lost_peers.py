@@ -18,7 +18,7 @@ from oarlock.raft.messages import Propose
 from oarlock.raft.types import Member
 from oarlock.testing.transport_suite import GROUP, CallRecorder, Inbox, probe
 from oarlock.transport import TcpTransport, dialing, outbound
-from oarlock.wire import Hello, HelloAccepted, HelloRejected, encode_handshake
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, encode_handshake
 from tests.polling import comes_true, until
 from tests.transport.test_tcp import closing, member_of, started, status_with
 

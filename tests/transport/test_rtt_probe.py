@@ -12,7 +12,7 @@ from oarlock.raft.types import Member, NodeId
 from oarlock.transport import rtt_probe
 from oarlock.transport.dialing import REVERSE_BYTES_MAX
 from oarlock.transport.rtt_probe import ECHO, UNANSWERED_MAX, RttProbe
-from oarlock.wire import Hello, HelloAccepted, encode_handshake
+from oarlock.wire.handshake import Hello, HelloAccepted, encode_handshake
 from tests.polling import until
 from tests.transport.test_tcp import closing, member_of, started
 

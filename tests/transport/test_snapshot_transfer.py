@@ -23,16 +23,14 @@ from oarlock.testing.transport_suite import (
     probe,
 )
 from oarlock.transport import TcpTransport, inbound, snapshot_transfer
-from oarlock.wire import (
+from oarlock.wire.framing import FrameKind, FrameReader, encode_frame
+from oarlock.wire.handshake import (
     Fetch,
-    FrameKind,
-    FrameReader,
     Hello,
     HelloAccepted,
     HelloRejected,
     RejectionCode,
     decode_handshake,
-    encode_frame,
     encode_handshake,
 )
 from tests.polling import until

@@ -395,7 +395,7 @@ class SlowPeer:
         return Member(self.node_id, "slow", (f"http://127.0.0.1:{port}",))
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        from oarlock.wire import HelloAccepted, encode_handshake
+        from oarlock.wire.handshake import HelloAccepted, encode_handshake
 
         self.writers.append(writer)
         await reader.read(100)

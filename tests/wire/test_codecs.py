@@ -32,23 +32,21 @@ from oarlock.raft.types import (
     Snapshot,
     StoredSnapshot,
 )
-from oarlock.wire import (
+from oarlock.wire.entries import decode_batch, encode_batch
+from oarlock.wire.framing import FRAME_HEADER_BYTES
+from oarlock.wire.handshake import (
     Fetch,
+    Handshake,
     Hello,
     HelloAccepted,
     HelloRejected,
     Join,
     JoinResponse,
     RejectionCode,
-    decode_batch,
     decode_handshake,
-    decode_messages,
-    encode_batch,
     encode_handshake,
-    encode_messages,
 )
-from oarlock.wire.framing import FRAME_HEADER_BYTES
-from oarlock.wire.handshake import Handshake
+from oarlock.wire.messages import decode_messages, encode_messages
 from tests.settings import scaled
 
 numbers = st.integers(0, 2**64 - 1)

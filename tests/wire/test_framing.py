@@ -9,7 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oarlock.errors import InvariantViolated, WireError
-from oarlock.wire import FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, FrameKind, FrameReader, encode_frame
+from oarlock.wire.framing import (
+    FRAME_BYTES_MAX,
+    FRAME_HEADER_BYTES,
+    Frame,
+    FrameKind,
+    FrameReader,
+    encode_frame,
+)
 
 frames = st.lists(
     st.tuples(st.sampled_from(FrameKind), st.integers(0, 2**64 - 1), st.binary(max_size=300)), max_size=8

@@ -25,8 +25,8 @@ import click
 from oarlock.cli.failure import BROKEN_PIPE, code_of, explained, hint_on_timeout
 from oarlock.cli.streams import OutputError, replace_streams
 from oarlock.errors import DataDirError, OarlockError, UsageError
-from oarlock.host import fill_standard_streams
 from oarlock.host.redaction import without_passwords
+from oarlock.host.standard_streams import fill_standard_streams
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem

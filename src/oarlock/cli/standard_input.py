@@ -11,7 +11,7 @@ import click
 
 from oarlock.cli.flags import Command
 from oarlock.cli.quoting import as_text, words
-from oarlock.host import decode_text, marked_encoding
+from oarlock.host.text_files import decode_text, marked_encoding
 
 _NAME = "standard input"
 

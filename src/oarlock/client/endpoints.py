@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from urllib.parse import quote, urlsplit
 
 from oarlock.errors import UsageError
-from oarlock.host import socket_path
 from oarlock.host.redaction import without_secrets
+from oarlock.host.unix_sockets import socket_path
 from oarlock.rpc.grpc import Channel, Limits, RpcError, StatusCode
 from oarlock.tls import Certificates, client_context
 

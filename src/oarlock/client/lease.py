@@ -23,9 +23,9 @@ from oarlock.client.calls import Calls
 from oarlock.client.errors import LeaseLost
 from oarlock.client.results import LeaseGrantResponse, LeaseTimeToLiveResponse, header
 from oarlock.errors import OarlockError, UsageError
-from oarlock.host import LoopAffinity
 from oarlock.host.clock import suspended
 from oarlock.host.concurrency.cleanups import resumes, uninterrupted
+from oarlock.host.concurrency.loop_affinity import LoopAffinity
 
 RENEWALS_PER_TTL = 3
 """Renewing three times per TTL, as Go's client does, tolerates two consecutive failed renewals."""

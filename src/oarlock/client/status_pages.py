@@ -16,8 +16,8 @@ from typing import Any, TypeVar
 import msgspec
 
 from oarlock.decoders import json_decoder
-from oarlock.host import server_name, socket_path
 from oarlock.host.connecting import connect_to_first
+from oarlock.host.unix_sockets import server_name, socket_path
 from oarlock.tls import reason
 
 Page = TypeVar("Page")

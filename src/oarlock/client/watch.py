@@ -32,7 +32,7 @@ from oarlock.client.errors import ClusterRestored, Compacted
 from oarlock.client.keys import Key, RangeOptions, key_range
 from oarlock.client.results import Header, KeyValue, header, pair
 from oarlock.errors import RequestTimeout
-from oarlock.host import LoopAffinity
+from oarlock.host.concurrency.loop_affinity import LoopAffinity
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.rpc.grpc import ClientStream, RpcError, StatusCode
 

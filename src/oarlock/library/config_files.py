@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.host import read_text
+from oarlock.host.text_files import read_text
 from oarlock.tls import pem
 
 

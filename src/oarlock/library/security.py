@@ -14,9 +14,9 @@ from pathlib import Path
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.host import read_text
 from oarlock.host.addresses import Address, advertised_urls, is_loopback, parse_peer_url
 from oarlock.host.advice import wording
+from oarlock.host.text_files import read_text
 from oarlock.library.config_files import ClientFile, Credentials
 from oarlock.tls import Certificates
 

@@ -26,7 +26,7 @@ from oarlock.errors import (
     Stopped,
     UsageError,
 )
-from oarlock.host import LoopAffinity
+from oarlock.host.concurrency.loop_affinity import LoopAffinity
 from oarlock.host.concurrency.relay import relay
 from oarlock.library.access import Decode
 from oarlock.library.exactly_once import Attempts

@@ -18,7 +18,7 @@ from oarlock.raft import Member
 from oarlock.storage import DataDir
 from oarlock.transport.handshake import HandshakePolicy
 from oarlock.transport.joining import ask_member
-from oarlock.wire import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST
+from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, RejectionCode
 
 _log = logging.getLogger("oarlock.node")

@@ -26,7 +26,7 @@ from oarlock.runtime import Runtime
 from oarlock.storage.datadir import read_file, write_file
 from oarlock.storage.files import Files
 from oarlock.transport.joining import exchange_handshake
-from oarlock.wire import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST
+from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST
 from oarlock.wire.handshake import Hello, HelloRejected, History, Origin
 
 FORMER = "FORMER"

@@ -11,9 +11,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
 from oarlock.errors import RequestError, Stopped
-from oarlock.host import Supervisor, keep_freed_memory
 from oarlock.host.descriptors import raise_limit
 from oarlock.host.logs import EXIT_SECONDS, configure_logging
+from oarlock.host.malloc_tuning import keep_freed_memory
+from oarlock.host.supervisor import Supervisor
 from oarlock.runtime import Runtime
 
 GC_THRESHOLDS = (50_000, 25, 100)

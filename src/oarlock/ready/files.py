@@ -15,10 +15,10 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.host import read_text
 from oarlock.host.addresses import Address, advertised_urls, format_host, is_loopback, parse_peer_url
 from oarlock.host.durability import sync, sync_name
 from oarlock.host.redaction import without_secrets
+from oarlock.host.text_files import read_text
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.identity import BootstrapArguments, initial_members
 from oarlock.ready.addresses import PORT_STEP, peer_url_of

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from oarlock.errors import UsageError
-from oarlock.host import read_text
+from oarlock.host.text_files import read_text
 from oarlock.library.config_files import Credentials, MemberFile, parse_file
 from oarlock.ready.files import hosts_of
 from oarlock.tls import Certificates

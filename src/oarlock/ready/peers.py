@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from oarlock.host import read_text
+from oarlock.host.text_files import read_text
 from oarlock.library.config_files import MemberFile, parse_file
 from oarlock.raft import Member
 from oarlock.ready.files import change_keys, origin_of

@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Sequence
 from msgspec.structs import replace
 
 from oarlock.errors import UsageError
-from oarlock.host import bind_socket
 from oarlock.host.addresses import format_host
+from oarlock.host.unix_sockets import bind_socket
 from oarlock.server.settings import Settings
 from oarlock.server.value_parsers import Address
 

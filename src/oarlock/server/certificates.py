@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from oarlock.errors import UsageError
-from oarlock.host import server_name
+from oarlock.host.unix_sockets import server_name
 from oarlock.server.settings import Settings
 from oarlock.tls import Certificates, client_context, server_context
 

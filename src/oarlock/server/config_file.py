@@ -13,8 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from oarlock.errors import UsageError
-from oarlock.host import read_text
-from oarlock.host.text_files import odd_character
+from oarlock.host.text_files import odd_character, read_text
 from oarlock.server import config_keys, flag_table, unsupported_flags, value_parsers
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from msgspec.structs import replace
 
 from oarlock.errors import NotAvailable, UsageError
-from oarlock.host import find_servers
+from oarlock.host.dns_srv import find_servers
 from oarlock.host.lookups import look_up
 from oarlock.node.suspect_data import remembered_peers, stored_suspicion
 from oarlock.raft.membership import MEMBERS_MAX

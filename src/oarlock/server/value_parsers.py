@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.host import socket_path
 from oarlock.host.redaction import without_secrets
+from oarlock.host.unix_sockets import socket_path
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.server.flag_syntax import parse_duration
 from oarlock.tls.ciphers import for_openssl

@@ -15,9 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from oarlock.host import keep_from_children
 from oarlock.host.descriptors import with_descriptor
 from oarlock.host.durability import FULL_SYNC, NOT_SUPPORTED, sync, sync_directory
+from oarlock.host.forks import keep_from_children
 from oarlock.host.unix import fcntl, require_unix
 
 _ZEROS = bytes(1 << 20)

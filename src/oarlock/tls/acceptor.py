@@ -21,8 +21,8 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Any, cast
 
-from oarlock.host import keep_connection_from_children
 from oarlock.host.descriptors import is_in_reserve
+from oarlock.host.forks import keep_connection_from_children
 from oarlock.tls.contexts import RenewedContext
 from oarlock.tls.error_messages import reason
 from oarlock.tls.secret import DISTRUSTS_US, NO_SECRET, SecretContext

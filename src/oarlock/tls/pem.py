@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.host import marked_encoding
+from oarlock.host.text_files import marked_encoding
 
 _BEGIN = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----$", re.MULTILINE)
 _BLOCK = re.compile(rb"^-----BEGIN .*?^-----END ", re.MULTILINE | re.DOTALL)

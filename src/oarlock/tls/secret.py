@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.host import decode_text
 from oarlock.host.addresses import MandatoryTls
+from oarlock.host.text_files import decode_text
 from oarlock.tls import pem
 from oarlock.tls.sealed import SealedContext
 

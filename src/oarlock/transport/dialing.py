@@ -10,9 +10,9 @@ from contextlib import suppress
 from typing import cast
 
 from oarlock.errors import WireError
-from oarlock.host import keep_from_children
 from oarlock.host.addresses import Address
 from oarlock.host.connecting import connect_to_first
+from oarlock.host.forks import keep_from_children
 from oarlock.host.lookups import look_up
 from oarlock.tls import reason
 from oarlock.tls.secret import SecretMismatch

@@ -18,10 +18,10 @@ from contextlib import aclosing
 from typing import Protocol
 
 from oarlock.errors import SnapshotUnavailable, StorageError, WireError
-from oarlock.host import keep_connection_from_children
 from oarlock.host.addresses import Address
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.host.connecting import connect_to_first
+from oarlock.host.forks import keep_connection_from_children
 from oarlock.host.lookups import look_up
 from oarlock.wire.framing import PROTOCOL_VERSION, Frame, FrameKind, FrameReader, encode_frame
 from oarlock.wire.handshake import (

@@ -18,8 +18,8 @@ from functools import partial
 from random import Random
 
 from oarlock.errors import UsageError
-from oarlock.host import keep_from_children
 from oarlock.host.addresses import Address, format_host, parse_peer_url
+from oarlock.host.forks import keep_from_children
 from oarlock.host.malloc_tuning import raise_mmap_threshold
 from oarlock.raft.backlog import HEARTBEATS, overtake
 from oarlock.raft.messages import AppendEntries, Message

@@ -9,11 +9,11 @@ import pytest
 import uvloop
 
 from oarlock.errors import UsageError
-from oarlock.host import LoopAffinity
+from oarlock.host.concurrency.loop_affinity import LoopAffinity
 
 FORK_IN_THE_LOOP = """
 import asyncio, os
-from oarlock.host import LoopAffinity
+from oarlock.host.concurrency.loop_affinity import LoopAffinity
 
 async def main():
     affinity = LoopAffinity("this object", "call()", "create another one")

@@ -7,7 +7,7 @@ from functools import cache
 import click
 
 from oarlock.errors import UsageError
-from oarlock.host import find_servers
+from oarlock.host.dns_srv import find_servers
 
 SERVICES = {"https": "etcd-client-ssl", "http": "etcd-client"}
 

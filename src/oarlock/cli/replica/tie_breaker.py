@@ -11,7 +11,7 @@ import click
 from oarlock.cli.flags import command
 from oarlock.cli.replica.cluster import DIRECTORY, FILE
 from oarlock.errors import IncompatibleCode
-from oarlock.host import read_text
+from oarlock.host.text_files import read_text
 from oarlock.host.unix import require_unix
 
 

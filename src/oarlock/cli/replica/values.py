@@ -16,7 +16,7 @@ from oarlock.cli.options import json_option
 from oarlock.cli.output import json_line
 from oarlock.cli.replica.client import as_json, client_options, report
 from oarlock.errors import UsageError
-from oarlock.host import decode_text
+from oarlock.host.text_files import decode_text
 from oarlock.ready.wording import json_text
 
 if TYPE_CHECKING:

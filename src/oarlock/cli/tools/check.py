@@ -105,7 +105,7 @@ def _read(path: Path) -> History:
 
 def _lines(file: Any) -> Iterator[bytes | str]:
     """Yield the lines of a history file, limiting each read to the parser's maximum line length."""
-    from oarlock.host import marked_encoding
+    from oarlock.host.text_files import marked_encoding
     from oarlock.linearizability.history import LINE_BYTES_MAX
 
     _, encoding = marked_encoding(file.peek(4))

@@ -14,9 +14,9 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, Busy, RequestError, RequestTimeout, UsageError
-from oarlock.host import keep_from_children
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.host.descriptors import is_in_reserve, open_files_max, raise_limit
+from oarlock.host.forks import keep_from_children
 from oarlock.library.access import Access
 from oarlock.library.backups import read_backup
 from oarlock.library.config_files import Credentials

@@ -13,9 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from oarlock.errors import DataLost, IncompatibleCode, RequestTimeout, Stopped, StorageError, UsageError
-from oarlock.host import LoopAffinity
 from oarlock.host.concurrency.cleanups import shielded
-from oarlock.host.concurrency.loop_affinity import running_loop
+from oarlock.host.concurrency.loop_affinity import LoopAffinity, running_loop
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import (
     CLOSED,

@@ -32,7 +32,7 @@ from oarlock.errors import (
     WireError,
     with_code,
 )
-from oarlock.host import keep_connection_from_children
+from oarlock.host.forks import keep_connection_from_children
 from oarlock.host.garbage import note_processed
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Access

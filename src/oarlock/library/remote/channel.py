@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from oarlock.errors import WireError
-from oarlock.host import keep_connection_from_children
+from oarlock.host.forks import keep_connection_from_children
 from oarlock.library.long_polls import time_out
 from oarlock.library.remote.messages import Cancel, Request, Wait, decode_response, frame
 from oarlock.library.remote.protocol.conversation import Conversation, Deadlines

@@ -15,7 +15,8 @@ from typing import Any, BinaryIO, cast
 import msgspec
 
 from oarlock.errors import OarlockError, UsageError
-from oarlock.host import fill_standard_streams, keep_from_children
+from oarlock.host.forks import keep_from_children
+from oarlock.host.standard_streams import fill_standard_streams
 from oarlock.library import type_reference
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.remote.failures import Failure

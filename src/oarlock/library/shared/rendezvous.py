@@ -21,8 +21,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from oarlock.errors import DataDirError, UsageError
-from oarlock.host import keep_from_children
 from oarlock.host.concurrency.threads import unpatched
+from oarlock.host.forks import keep_from_children
 from oarlock.host.interpreter import find_interpreter
 from oarlock.host.unix import fcntl
 from oarlock.storage import RealFiles

@@ -18,9 +18,9 @@ from collections import deque
 from functools import partial
 from typing import Final
 
-from oarlock.host import server_name
 from oarlock.host.connecting import connect_to_first
 from oarlock.host.lookups import AddressInfo, LookupHangs, look_up
+from oarlock.host.unix_sockets import server_name
 from oarlock.rpc.grpc.client_calls import ClientCall, ClientStream, OnDone, OutgoingCall
 from oarlock.rpc.grpc.deadlines import TimerWheel
 from oarlock.rpc.grpc.metadata import Metadata, encode_metadata

@@ -21,9 +21,10 @@ from email.utils import formatdate
 from math import inf, isinf
 from typing import cast
 
-from oarlock.host import bind_socket, keep_connection_from_children, keep_from_children, remove_socket
 from oarlock.host.descriptors import is_in_reserve
+from oarlock.host.forks import keep_connection_from_children, keep_from_children
 from oarlock.host.timeouts import wait_for
+from oarlock.host.unix_sockets import bind_socket, remove_socket
 from oarlock.rpc.http2.client_connection import ClientConnection
 from oarlock.rpc.http2.connection import Connection
 from oarlock.rpc.http2.exchange import Handler, noop, not_found

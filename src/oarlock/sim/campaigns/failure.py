@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.host import decode_text
+from oarlock.host.text_files import decode_text
 from oarlock.sim.campaigns.worker import Outcome
 from oarlock.sim.engine.event_log import legend
 from oarlock.sim.plan import FORMAT as PLAN_FORMAT

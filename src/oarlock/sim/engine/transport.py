@@ -39,8 +39,8 @@ from oarlock.transport.handshake import Handshaker
 from oarlock.transport.inbound import PROGRESS_SHARE
 from oarlock.transport.joining import STARTING, Ask
 from oarlock.transport.status import PeerStatus
-from oarlock.wire import decode_messages, encode_messages
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, JoinResponse, RejectionCode
+from oarlock.wire.messages import decode_messages, encode_messages
 
 PEER_PORT = "peer"
 OVERTAKING_PORT = "overtaking"
