@@ -209,6 +209,13 @@ def test_nothing_that_can_run_code_from_bytes_is_imported(path: Path) -> None:
 
 
 @pytest.mark.slow
+@holds_for_each(modules())
+def test_no_module_imports_the_cached_property_that_can_hang_after_a_fork(path: Path) -> None:
+    for line, name in imports(path):
+        assert name != "functools.cached_property", f"{label(path)}:{line}: use oarlock.caching"
+
+
+@pytest.mark.slow
 @holds_for_each([path for path in modules() if package_of(path) != "testing"])
 def test_no_assert_statement_guards_production_code(path: Path) -> None:
     for node in nodes(path):

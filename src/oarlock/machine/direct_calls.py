@@ -13,8 +13,8 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol, cast
 
+from oarlock.caching import cached_property
 from oarlock.errors import UsageError
-from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.loans import current_loans, with_loans
 
 _ARGUMENTS_MAX = 200

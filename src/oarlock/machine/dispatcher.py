@@ -8,6 +8,7 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
+from oarlock.caching import cached_property
 from oarlock.errors import (
     DECODE_ERRORS,
     CommandFailed,
@@ -49,7 +50,6 @@ from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.tracebacks import drop_tracebacks
-from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
 from oarlock.machine.values.compatibility import ClassSchema, checksum
 from oarlock.machine.values.loans import Loans, current_loans

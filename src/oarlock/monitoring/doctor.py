@@ -8,8 +8,8 @@ votes, uncommitted entries, disks, pauses, membership, and lagging members.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from functools import cached_property
 
+from oarlock.caching import cached_property
 from oarlock.host.advice import GENERAL, READY_MEMBER
 from oarlock.host.lookups import HANGS
 from oarlock.monitoring.findings import Finding as Finding

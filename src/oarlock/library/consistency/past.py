@@ -10,13 +10,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterator
 from contextlib import closing, contextmanager
-from functools import cached_property
 from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
 
+from oarlock.caching import cached_property
 from oarlock.errors import DataDirError, IncompatibleCode, StorageError, UsageError
 from oarlock.library.backups import ReadOnlyFiles
 from oarlock.library.consistency.checked_machine import CheckedMachine

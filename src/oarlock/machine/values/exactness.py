@@ -27,9 +27,9 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
+from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.values.atoms import ATOMS, FLOAT_INTEGER_MAX
-from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.columns import ROWS_MIN
 from oarlock.machine.values.details import Details, add_keys, unset_fields, zone_of
 from oarlock.machine.values.graph import OBJECT, attributes, caches_of, layout

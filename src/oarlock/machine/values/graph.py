@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import MISSING
 from decimal import Decimal
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from itertools import chain, count
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -27,6 +27,7 @@ from zlib import crc32
 
 import msgspec
 
+from oarlock.caching import cached_property
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, is_incremental, own_attributes
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.columns import ROWS_MIN, as_columns

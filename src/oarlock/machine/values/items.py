@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
+from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
-from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.calls import MethodSignature, argument_error, is_too_deep
 from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Rejected, Unnamed, reason

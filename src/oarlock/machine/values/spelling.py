@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from oarlock.machine.values.caching import cached_property
+from oarlock.caching import cached_property
 from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees
 
 _MODULES = frozenset(

@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
+from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
-from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.reader import ENCODED_TAG, tags_in
 from oarlock.machine.values.schema import Schema

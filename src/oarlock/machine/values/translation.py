@@ -15,8 +15,8 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import asdict, replace
 
+from oarlock.caching import cached_property
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.compatibility import (
     Mismatch,
     Node,

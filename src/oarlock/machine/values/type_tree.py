@@ -17,8 +17,8 @@ from typing import Any
 
 import msgspec
 
+from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
-from oarlock.machine.values.caching import cached_property
 from oarlock.machine.values.pydantic_models import from_fields
 from oarlock.machine.values.records import Record, Style, style_of
 

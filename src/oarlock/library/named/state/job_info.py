@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
+from oarlock.caching import cached_property
 from oarlock.library.named.state.job_messages import Listed
 from oarlock.library.named.state.job_queue import History, JobState
-from oarlock.machine.values.caching import cached_property
 
 V_co = TypeVar("V_co", covariant=True)
 
