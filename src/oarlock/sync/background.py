@@ -112,8 +112,8 @@ class Synchronous(Protocol[A_co]):
     """The default timeout of calls."""
 
     @property
-    def _instead(self) -> str:
-        """See `wait`."""
+    def _async_advice(self) -> str:
+        """The asynchronous class that an error recommends if a call would block an event loop."""
 
     def _asynchronous(self) -> A_co:
         """The asynchronous object. Called in the background thread."""
@@ -131,7 +131,7 @@ def waits(
     def call(self: Synchronous[A], /, *args: P.args, **kwargs: P.kwargs) -> R:
         timeout: Any = dict(zip(names, args, strict=False), **kwargs).get("timeout", default)
         seconds = self._timeout if timeout is None else timeout
-        return wait(lambda: method(self._asynchronous(), *args, **kwargs), self._instead, seconds)
+        return wait(lambda: method(self._asynchronous(), *args, **kwargs), self._async_advice, seconds)
 
     return call
 
@@ -146,6 +146,6 @@ def makes(
         async def ask() -> B:
             return method(self._asynchronous(), *args, **kwargs)
 
-        return make(wait(ask, self._instead, self._timeout))
+        return make(wait(ask, self._async_advice, self._timeout))
 
     return call

@@ -35,7 +35,7 @@ class Client:
             client.put("greeting", "hello")
     """
 
-    _instead = INSTEAD
+    _async_advice = INSTEAD
 
     def __init__(
         self,

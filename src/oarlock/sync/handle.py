@@ -159,7 +159,7 @@ class ClusterHandle(Requests[M]):
     """Requests, sessions, change events and administration: see `oarlock.Replica` for each method."""
 
     @property
-    def _instead(self) -> str:
+    def _async_advice(self) -> str:
         return unless_allowed(self._requests._access, INSTEAD)
 
     def __init__(self, handle: AsyncHandle[M]) -> None:

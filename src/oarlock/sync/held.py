@@ -56,7 +56,7 @@ class _Exit:
 class Block(ABC):
     """One `with` block, which holds a resource that can be lost."""
 
-    _instead: ClassVar[str]
+    _async_advice: ClassVar[str]
     """The name of the asynchronous class that error messages recommend instead."""
     _Loss: ClassVar[type[OarlockError]]
 
@@ -106,7 +106,7 @@ class Block(ABC):
         method = self._exits.pop(threading.get_ident(), None)
         if method is not None and method() is None:
             method = None  # it is not from a `with` statement
-        check_may_block(self._instead)
+        check_may_block(self._async_advice)
         if next(self._uses):
             raise UsageError(
                 f"this {type(self).__name__} was used before: each `with` block needs another one"
@@ -162,13 +162,13 @@ class Held(Block):
     def _enter(self, method: weakref.ref[MethodType] | None) -> None:
         self._left = asyncio.Event()
         try:
-            wait(partial(self._begin, method), self._instead, self._timeout)
+            wait(partial(self._begin, method), self._async_advice, self._timeout)
         except BaseException:
             soon(self._left.set)
             raise
 
     def _leave(self) -> None:
-        wait(self._end, self._instead)
+        wait(self._end, self._async_advice)
 
     async def _begin(self, method: weakref.ref[MethodType] | None) -> None:
         self._entered, self._released = asyncio.Event(), asyncio.Event()

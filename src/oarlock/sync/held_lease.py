@@ -36,7 +36,7 @@ class _Phase(enum.Enum):
 class HeldLease(Block, Generic[L]):
     """A lease for one `with` block."""
 
-    _instead = INSTEAD
+    _async_advice = INSTEAD
     _Loss = LockLost
 
     def __init__(self, lease: L, on_lost: OnLost | None) -> None:

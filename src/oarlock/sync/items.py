@@ -25,7 +25,7 @@ class Items(Generic[T]):
     def __init__(self, items: AsyncIterator[T], turns: asyncio.Lock, instead: str) -> None:
         self._items = items
         self._turns = turns
-        self._instead = instead
+        self._async_advice = instead
         self._late: deque[T] = deque()
         """Items that arrived after their caller timed out. Only the background thread uses them."""
 
@@ -36,7 +36,7 @@ class Items(Generic[T]):
     def poll(self, timeout: float | None) -> T | None:
         """Wait up to `timeout` seconds for the next item. Return None if there is none."""
         deadline = None if timeout is None else monotonic() + timeout
-        call: CrossThreadCall[T | None] = prepare(lambda: self._next(deadline), self._instead)
+        call: CrossThreadCall[T | None] = prepare(lambda: self._next(deadline), self._async_advice)
         try:
             if finish(call.start(), timeout):
                 return call.result()

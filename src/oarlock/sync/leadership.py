@@ -40,7 +40,7 @@ class ReplicaLeadership(Held):
         token: The fencing token: see `oarlock.ReplicaLeadership`.
     """
 
-    _instead = "oarlock.Replica"
+    _async_advice = "oarlock.Replica"
     _Loss = LeadershipLost
     _leading: AsyncReplicaLeadership
     token: int
@@ -58,7 +58,7 @@ class ReplicaLeadership(Held):
         before the job returns, the job's result is discarded, and the job is restarted when this member is
         elected again.
         """
-        require_blocking(job, self._instead)
+        require_blocking(job, self._async_advice)
         while True:
             try:
                 with ReplicaLeadership(self._replica, None, self._on_lost) as leading:
@@ -75,7 +75,7 @@ class ReplicaLeadership(Held):
         token. After a pause of the process, this method waits until the followers have replied again.
         """
         super().check()
-        wait(self._leading._confirm, self._instead, self._replica._timeout)
+        wait(self._leading._confirm, self._async_advice, self._replica._timeout)
 
     def _enter(self, method: weakref.ref[MethodType] | None) -> None:
         super()._enter(method)

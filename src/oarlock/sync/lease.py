@@ -31,7 +31,7 @@ INSTEAD = "oarlock.client.Client"
 class Lease(Held):
     """A lease that is renewed while a `with` block runs."""
 
-    _instead = INSTEAD
+    _async_advice = INSTEAD
     _Loss = LeaseLost
 
     def __init__(
