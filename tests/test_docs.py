@@ -35,8 +35,6 @@ DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[[^\]]*\]\(([^)#\s]*)(?:#([^)\s]*))?\)")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
-FORMER_HEADING = re.compile(r'<a id="([\w-]+)"></a>')
-"""Keeps links to a section working after it has moved. It stands beside the link to the new place."""
 COMMAND = re.compile(r"(?<![\w./-])oarlock(?=\s|$)((?: (?!#)|\\\n|[^\s;|&)`])*)", re.MULTILINE)
 """A call of the command line, up to the end of the line, a comment, or the next command."""
 
@@ -50,7 +48,7 @@ def blocks(path: Path, language: str) -> list[str]:
 
 
 def anchors(path: Path) -> set[str]:
-    """The anchors of a page's headings, as GitHub makes them, and those of its former headings."""
+    """The anchors of a page's headings, as GitHub makes them."""
     found: dict[str, int] = {}
     for heading in HEADING.findall(BLOCK.sub("", path.read_text())):
         text = re.sub(r"\[([^\]]*)\]\([^)]*\)", r"\1", heading).lower().strip()
@@ -58,7 +56,7 @@ def anchors(path: Path) -> set[str]:
         found[anchor] = found.get(anchor, -1) + 1
         if found[anchor]:
             found[f"{anchor}-{found[anchor]}"] = 0
-    return {*found, *FORMER_HEADING.findall(path.read_text())}
+    return set(found)
 
 
 def test_the_readme_repeats_the_figures_of_the_performance_page() -> None:
