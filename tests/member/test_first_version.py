@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.runtime.rollout import Rollout
 from tests.library import test_replica
 from tests.library.test_replica import Team
 
@@ -52,6 +53,19 @@ async def test_a_founding_member_that_is_down_does_not_hold_the_version_back(tea
 
 async def test_a_running_member_with_older_code_does(team: Team) -> None:
     assert await first_versions(team, {"a": Third, "b": Third, "c": Second}) == {2}
+
+
+async def test_a_member_that_hears_no_majority_follows_the_decision_of_the_others(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hear = Rollout._on_announcement
+
+    def hear_unless_third(self: Rollout, sender: int, payload: bytes) -> None:
+        if self._machine is not team.members["c"]._adapter:
+            hear(self, sender, payload)
+
+    monkeypatch.setattr(Rollout, "_on_announcement", hear_unless_third)
+    assert await first_versions(team, dict.fromkeys("abc", Second)) == {2}
 
 
 async def test_a_cluster_that_has_run_commands_waits_for_a_member_that_is_down(team: Team) -> None:

@@ -91,9 +91,11 @@ class Features:
         await runtime.barrier()
         if (restored := self._restored) is None:
             is_new = not self._had_data and self._is_unused()
+            if is_new:
+                await self._await_announcements(self._has_lowest_level)
             level = machine.commands.lowest_level
-            if is_new and extensions.level <= Since.BUILT_INS:
-                level = await self._common_level()
+            if is_new and self._has_lowest_level():
+                level = self._common_level()
             if extensions.level < level:
                 await runtime.submit(encode_enable(level))
             self._prepared = True
@@ -108,6 +110,9 @@ class Features:
         """Whether no command of a program has run yet, as far as this member has applied the log."""
         return not self._machine.replaced_at and self._machine.last_run.keys() <= {ENABLE, SWITCH}
 
+    def _has_lowest_level(self) -> bool:
+        return self._machine.extensions.level <= Since.BUILT_INS
+
     def _needs_first_version(self) -> bool:
         return self._machine.version < self._machine.code_version and self._is_unused()
 
@@ -118,8 +123,7 @@ class Features:
         lost. The alternative would be to run commands with rules that no member was meant to have.
         """
         await self._runtime.barrier()
-        if self._needs_first_version():
-            await self._await_announcements()
+        await self._await_announcements(self._needs_first_version)
         if not self._needs_first_version():
             return
         machine, reports = self._machine, list(filter(None, self._rollout.latest().values()))
@@ -180,17 +184,22 @@ class Features:
             return f"with {words.manual_upgrade_setting}, {words.how_to_upgrade} first, which ends {rollback}"
         return ""
 
-    async def _common_level(self) -> int:
+    def _common_level(self) -> int:
         """Return the lowest level that is announced."""
-        await self._await_announcements()
         return min(filter(None, self._rollout.levels().values()), default=LEVEL)
 
-    async def _await_announcements(self) -> None:
-        """Wait once for the members of a new cluster to announce their code, but not long for absent ones."""
+    async def _await_announcements(self, are_needed: Callable[[], bool]) -> None:
+        """Wait once for the members of a new cluster to announce their code, but not long for absent ones.
+
+        Args:
+            are_needed: Returns False once another member has decided. This one may reach only the leader.
+        """
         if self._has_waited:
             return
         began = self._clock()
         while silent := [member for member, level in self._rollout.levels().items() if not level]:
+            if not are_needed():
+                return
             connected = any(map(self._runtime.is_connected, silent))
             is_late = self._clock() >= began + (_STARTING_SECONDS if connected else _ABSENT_SECONDS)
             # A member with older code halts at what is logged next, which must not happen to a majority.
