@@ -283,6 +283,26 @@ async def test_a_handover_waits_for_the_coroutine_that_has_requested_it(team, ca
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("place", ["inside", "after"])
+async def test_a_job_with_a_nested_block_can_request_a_handover(team, caplog, place):
+    await team.start("a", "b", "c")
+    leader = await team.leader()
+
+    async def resign():
+        await hand_over(team, leader.name)  # A busy machine may have caused an election.
+        async with leader.leadership():
+            async with leader.leadership():
+                if place == "inside":
+                    await leader.leave()
+            await leader.leave()
+
+    with pytest.raises(oarlock.LeadershipLost):
+        await resign()
+    assert leader.status().removed
+    assert "has not stopped" not in caplog.text
+
+
+@pytest.mark.slow
 async def test_a_handover_does_not_wait_for_a_requester_that_cannot_be_cancelled(team, caplog):
     await team.start("a", "b", "c")
     loop, began = asyncio.get_running_loop(), asyncio.Event()

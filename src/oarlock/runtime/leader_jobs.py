@@ -28,8 +28,17 @@ _RETRY_SECONDS_MIN = 10.0
 _RETRY_SECONDS_MAX = 3600.0
 """The delay after a failed transfer to a preferred member doubles up to this, as each one stops the jobs."""
 
-current_job: ContextVar[object] = ContextVar("oarlock.current_job", default=None)
-"""The job to which the running code belongs."""
+_current_jobs: ContextVar[tuple[object, ...]] = ContextVar("oarlock.current_jobs", default=())
+"""The jobs to which the running code belongs, of any member, from the outermost to the innermost."""
+
+
+def enter_job(job: object) -> None:
+    """Make the running code a part of a job, until it calls `leave_job`."""
+    _current_jobs.set((*_current_jobs.get(), job))
+
+
+def leave_job(job: object) -> None:
+    _current_jobs.set(tuple(each for each in _current_jobs.get() if each is not job))
 
 
 class LeaderJobs:
@@ -46,7 +55,7 @@ class LeaderJobs:
         self._handovers: list[object] = []
         """For each handover in progress, the job that cannot end before it, or None."""
         self._requests: dict[asyncio.Task[Any], object] = {}
-        """The tasks of `outliving_job`, each with its job."""
+        """The tasks of `outliving_job`, each with the outermost job of its caller."""
 
     @property
     def are_running(self) -> bool:
@@ -74,19 +83,22 @@ class LeaderJobs:
         A caller that blocks a thread, or is already being cancelled, stays in the call until the handover is
         over. Waiting for its job would be a deadlock, so `stopped` makes an exception for it.
         """
-        job, caller = current_job.get(), asyncio.current_task()
-        if job not in self._running or is_blocking.get() or caller is None or caller.cancelling():
+        jobs, caller = self._jobs_of_caller(), asyncio.current_task()
+        if not jobs or is_blocking.get() or caller is None or caller.cancelling():
             return await handover
         context = copy_context()
-        context.run(current_job.set, None)
+        context.run(_current_jobs.set, ())
         task = asyncio.create_task(handover, context=context)
-        self._requests[task] = job
+        self._requests[task] = jobs[0]  # An inner block that waited would keep the outer one from ending.
         task.add_done_callback(self._requests.pop)
         try:
             return await shielded(task)
         except asyncio.CancelledError:
             task.add_done_callback(_log_failure)
             raise
+
+    def _jobs_of_caller(self) -> list[object]:
+        return [job for job in _current_jobs.get() if job in self._running]
 
     async def wait_for_requests(self, job: object) -> None:
         """Wait for the handovers that an ended job has requested, lest its program close the member first."""
@@ -96,7 +108,7 @@ class LeaderJobs:
     @asynccontextmanager
     async def stopped(self, seconds: float) -> AsyncIterator[None]:
         """Stop the jobs, wait up to `seconds` for them, and let none begin in the block. Raises `Stopped`."""
-        requester = current_job.get()
+        requester = next(reversed(self._jobs_of_caller()), None)
         self._handovers.append(requester)
         try:
             if self._running and seconds:
@@ -125,7 +137,7 @@ def _log_failure(handover: asyncio.Task[Any]) -> None:
 
 async def follow_priorities(raft: Raft, transfer: Callable[[NodeId], Awaitable[object]]) -> None:
     """Transfer to members with a higher priority in place of the core, which would not wait for the jobs."""
-    current_job.set(None)  # This task has inherited the context of the first job.
+    _current_jobs.set(())  # This task has inherited the context of the first job.
     raft.follows_priorities = False
     delay, retry_at = _RETRY_SECONDS_MIN, raft.now
     while True:

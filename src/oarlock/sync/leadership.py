@@ -26,7 +26,7 @@ from oarlock.library.recipes.leadership import PAUSE_SECONDS
 from oarlock.library.recipes.leadership import ReplicaLeadership as AsyncReplicaLeadership
 from oarlock.library.recipes.running import is_interruption
 from oarlock.library.replica import Replica as AsyncReplica
-from oarlock.runtime.leader_jobs import current_job
+from oarlock.runtime.leader_jobs import enter_job, leave_job
 from oarlock.sync.background import wait
 from oarlock.sync.held import Held, OnLost
 
@@ -79,8 +79,12 @@ class ReplicaLeadership(Held):
 
     def _enter(self, method: weakref.ref[MethodType] | None) -> None:
         super()._enter(method)
-        current_job.set(self._leading._job)
+        enter_job(self._leading._job)
         is_blocking.set(True)
+
+    def _leave(self) -> None:
+        leave_job(self._leading._job)
+        super()._leave()
 
     async def _after_loss(self) -> None:
         """Keep a handover waiting until the thread has left the block, too."""

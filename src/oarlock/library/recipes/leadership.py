@@ -25,7 +25,7 @@ from oarlock.host.concurrency.threads import CrossThreadCall, is_blocking
 from oarlock.library.access import MemberAccess
 from oarlock.library.recipes.running import is_interruption, run_job
 from oarlock.raft import Role
-from oarlock.runtime.leader_jobs import current_job
+from oarlock.runtime.leader_jobs import enter_job, leave_job
 
 if TYPE_CHECKING:
     from oarlock.runtime import Runtime
@@ -114,7 +114,7 @@ class ReplicaLeadership:
         await self._block.__aenter__()
         self._loss = asyncio.create_task(self._cancel_when_lost())
         runtime.jobs.begin(self._job)
-        current_job.set(self._job)
+        enter_job(self._job)
         is_blocking.set(False)
         return self
 
@@ -128,6 +128,7 @@ class ReplicaLeadership:
         lost = self._loss.done()
         self._loss.cancel()
         self._runtime.jobs.end(self._job)
+        leave_job(self._job)
         try:
             await self._block.__aexit__(kind, error, traceback)
         except TimeoutError:
