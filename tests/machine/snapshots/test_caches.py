@@ -21,6 +21,7 @@ import pytest
 import oarlock
 from oarlock import StateMachine, command, query
 from oarlock.batteries import Dict, Parts
+from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
 from oarlock.machine.snapshots.copies import copy_of
 from tests.machine.snapshots.test_snapshot import apply, copied
@@ -580,3 +581,28 @@ def test_a_subclass_of_a_battery_has_settings_and_caches() -> None:
     with closing(source.capture(whole=True)) as capture:
         target.install(target.prepare(capture.chunks()), 9)
     assert (call(target, "deliver", "sail"), stock.outbox.qsize()) == (11, 2)
+
+
+def test_a_cached_property_that_a_query_fills_in_a_record_is_not_state() -> None:
+    @dataclass
+    class Order:
+        prices: list[int]
+
+        @functools.cached_property
+        def total(self) -> int:
+            return sum(self.prices)
+
+    class Shop(StateMachine):
+        orders: list[Order]
+
+        def __init__(self) -> None:
+            self.orders = []
+
+        @command
+        def place(self, price: int) -> None:
+            self.orders.append(Order([price]))
+
+    call(adapter := member(Shop()), "place", 3)
+    checksums = state_sums(adapter)
+    assert adapter.machine.orders[0].total == 3
+    assert state_sums(adapter) == checksums

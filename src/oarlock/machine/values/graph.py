@@ -11,6 +11,7 @@ recursion, leaves most loops to C, and lets two versions of a class compare the 
 from __future__ import annotations
 
 import enum
+import functools
 import operator
 import re
 import types
@@ -19,7 +20,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import MISSING
 from decimal import Decimal
-from functools import lru_cache
 from itertools import chain, count
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -27,7 +27,6 @@ from zlib import crc32
 
 import msgspec
 
-from oarlock.caching import cached_property
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, is_incremental, own_attributes
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.columns import ROWS_MIN, as_columns
@@ -67,7 +66,7 @@ class Layout(NamedTuple):
     """Returns an instance's attributes by name, without its caches."""
 
 
-@lru_cache(maxsize=4096)
+@functools.lru_cache(maxsize=4096)
 def _layout(cls: Any) -> Layout:
     # The `__module__` of a proxy's class, or of a Cython function's, is a descriptor.
     modules = {str(base.__module__).partition(".")[0] for base in cls.__mro__}
@@ -110,7 +109,7 @@ def _maxlen(value: Any) -> dict[str, Any]:
 def caches_of(cls: type) -> frozenset[str]:
     """Return the attributes that are not state: the declared caches, and cached properties."""
     members = (item for base in cls.__mro__ for item in vars(base).items())
-    properties = (name for name, each in members if issubclass(type(each), cached_property))
+    properties = (name for name, each in members if issubclass(type(each), functools.cached_property))
     return declared_by(cls).caches.union(properties)
 
 
