@@ -204,6 +204,13 @@ def test_slices_have_the_bytes_and_the_checksums_of_one_piece(name: str, in_one_
     restored(adapter, data)
 
 
+def test_a_union_that_only_tags_tell_apart_leaves_the_checksums_in_slices(in_one_piece: list[Any]) -> None:
+    adapter = filled(tuple[list[Model], Decimal, Key | Token | None], (models(), Decimal(1), None))
+    checksums = sums(adapter, SMALL)
+    assert not in_one_piece
+    assert checksums == sums(adapter, NEVER)
+
+
 def test_a_set_in_slices_differs_only_in_its_order(in_one_piece: list[Any]) -> None:
     adapter = filled(set[Key], {Key(number) for number in range(N)})
     data, checksums = snapshot(adapter, SMALL), sums(adapter, SMALL)

@@ -38,7 +38,11 @@ class ExactSlices:
         """Return the encoding that a restored state would have."""
         if (proof := self._prove(state)) is None or proof.has_integers_as_floats:
             return None
-        decode = self._exactness.decode if self._exactness.has_constraints else None
+        if not self._exactness.has_constraints:
+            return self._encode(state, as_text=as_text, decode=None)
+        codec = self._methods.codec
+        # The quicker decoder exists only for a type that msgspec knows, in all attributes of the state.
+        decode = codec.decode_untagged if codec.is_extended else self._exactness.decode
         return self._encode(state, as_text=as_text, decode=decode)
 
     def _prove(self, state: Any) -> Proof | None:
