@@ -34,8 +34,9 @@ def warn_about_cluster(origin: BootstrapArguments, runtime: Runtime, *, is_new: 
     """Warn if the arguments contradict the stored data, or could start a second cluster without it."""
     if not is_new and (argument := _ignored_argument(origin, runtime)):
         _log.warning(
-            "%s has no effect, because this member's data belongs to a cluster of %s. To put it into another "
-            "cluster, start it with an empty data directory, which loses the writes that only it has",
+            "%s has no effect, because this member's data belongs to a cluster of %s. To grow that cluster, "
+            "call add_member for each new member. To put this member into another cluster instead, start it "
+            "with an empty data directory, which loses the writes that only it has",
             argument,
             ", ".join(sorted(each.label for each in runtime.configuration.members)),
         )
