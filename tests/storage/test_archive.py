@@ -13,8 +13,9 @@ import pytest
 
 from oarlock.errors import CorruptLog
 from oarlock.raft.types import CompactedPrefix, Configuration, Entry, HardState, Snapshot
-from oarlock.storage import DiskSnapshots, DiskSpace, MemoryFiles
+from oarlock.storage import DataDir, DiskSnapshots, DiskSpace, MemoryFiles
 from oarlock.storage.archive import Archive, archived_files
+from oarlock.storage.files import RealFile, UnsyncedFiles
 from oarlock.storage.recovery import recover
 from oarlock.storage.segment import SEGMENT_HEADER_BYTES
 from oarlock.storage.stored_log import StoredLog
@@ -142,6 +143,43 @@ def test_a_file_on_another_volume_is_deleted(caplog: pytest.LogCaptureFixture) -
     (member := Member(MemoryFiles(before))).work(4)
     assert len(member.files.list_dir(DATA / "wal")) <= 2
     assert caplog.text.count("another volume") == 1
+
+
+def test_its_space_is_not_promised_to_snapshots_on_another_volume() -> None:
+    def before(operation: str, path: Path) -> None:
+        if operation == "rename" and path.suffix == ".snap" and path.name != f"{member.last:016x}.snap":
+            raise OSError(errno.EXDEV, "Invalid cross-device link")
+
+    (member := Member(MemoryFiles(before))).work(4)
+    assert member.space.free == member.files.space(DATA / "snapshots").free
+
+
+def test_the_event_loop_does_not_wait_for_it() -> None:
+    """The loop calls `check_space`, while another thread may be syncing or deleting files in the archive."""
+    (member := Member()).work(20)
+    member.files.leave_room(0)
+    before = member.archived_bytes()
+    member.snapshots.check_space(before)
+    assert member.archived_bytes() == before > 0
+
+
+def test_it_yields_to_a_member_that_starts_with_a_full_quota(tmp_path: Path) -> None:
+    """The free space of a disk does not show a quota."""
+
+    class QuotaFiles(UnsyncedFiles):
+        def create(self, path: Path) -> RealFile:
+            if archived_files(self, tmp_path):
+                raise OSError(errno.EDQUOT, "Disk quota exceeded")
+            return super().create(path)
+
+    def start() -> DataDir:
+        return DataDir.open(tmp_path, cluster_id=1, member_id=7, token="", boot_id="boot", files=QuotaFiles())
+
+    (directory := start()).close(clean=True)
+    (old := directory.wal_dir / "1.log").write_bytes(b"old")
+    directory.open_archive(DAY, 1 << 20, lambda: 0).retire(old, 1)
+    assert any(tmp_path.glob("archive/*"))
+    start().close(clean=True)
 
 
 def test_replaced_entries_are_not_shown_and_uncommitted_ones_are_recognized() -> None:

@@ -135,6 +135,10 @@ class Archive:
             except OSError as error:
                 why = "it is on another volume" if error.errno == errno.EXDEV else error.strerror
                 self._warn(f"cannot keep what was in {path.parent}: {why}")
+                if error.errno == errno.EXDEV and path.suffix == ".snap":
+                    # Its space counts as free for snapshots, but it cannot make way on their volume.
+                    self._bytes_max = self.size = 0
+                    clear_archive(self._files, self._data_dir)
         self._files.remove(path)
 
     def _add(self, path: Path, last_index: Index) -> bool:

@@ -201,7 +201,12 @@ class DataDir:
                 directory._member_id = member_id
                 space.begin(directory._files, path)
                 directory._check_identity(cluster_id, member_id, token)
-                directory._prepare_for_use()
+                try:
+                    directory._prepare_for_use()
+                except OSError as error:  # The free space does not show a quota, or a lack of inodes.
+                    if error.errno not in FULL or not clear_archive(directory._files, path):
+                        raise
+                    directory._prepare_for_use()
             except BaseException:
                 directory.close(clean=False)
                 raise

@@ -77,6 +77,7 @@ class DiskSnapshots:
         self._naming = threading.Lock()
         """Held while snapshots are renamed or deleted. Only the archive's lock is acquired after this one."""
         self._loaded = False
+        self._expected_bytes = 0
 
     def newest_index(self) -> Index:
         """Return the index of the newest snapshot according to its name; 0 if there is none.
@@ -171,8 +172,8 @@ class DiskSnapshots:
         """Raise `DiskFull` if a snapshot of `size` bytes would not fit even in the reserved disk space."""
         if self._space is None:
             return
+        self._expected_bytes = size  # The event loop calls this, so only `write` may wait for the archive.
         try:
-            self._space.make_way(size)
             if size > self._space.free and self._space.release():
                 _log.warning("%s: using the reserved disk space for a snapshot", self._directory)
             free = self._space.free
@@ -194,7 +195,8 @@ class DiskSnapshots:
         temporary = self._path(snapshot.index).with_suffix(".tmp")
         if self._space is not None:
             self._space.writing = True
-            self._space.make_way(max((each.size for each, _ in self._stored.copy().values()), default=0))
+            sizes = [each.size for each, _ in self._stored.copy().values()]
+            self._space.make_way(max([self._expected_bytes, *sizes]))
         try:
             file = self._files.create(temporary)
             try:
