@@ -13,10 +13,11 @@ import pytest
 
 from oarlock.cli import run
 from oarlock.errors import UsageError
-from oarlock.library.config_files import ClientFile, MemberFile, read_file
+from oarlock.library.config_files import ClientFile, Credentials, MemberFile, read_file
 from oarlock.library.remote.settings import find_endpoints
-from oarlock.ready import files
+from oarlock.ready import files, member
 from oarlock.ready.files import change_endpoints, parse_hosts
+from oarlock.runtime import SnapshotPolicy
 from oarlock.tls.authority import expiry
 
 RENEW = ["replica", "renew", "cluster", "--force"]
@@ -79,6 +80,31 @@ def test_a_mistake_is_explained_and_changes_nothing(
 def test_members_on_one_host_get_successive_ports() -> None:
     hosts = parse_hosts(["b=localhost", "c=localhost", "d=[::1]:8101"], ["https://localhost:7101"])
     assert [each.port for each in hosts.values()] == [7102, 7103, 8101]
+
+
+@pytest.mark.parametrize(
+    ("lines", "policy"),
+    [
+        ("", None),
+        ("archive_seconds = 0", SnapshotPolicy(archive_seconds=0)),
+        (
+            "archive_seconds = 1.5\narchive_bytes = 4096",
+            SnapshotPolicy(archive_seconds=1.5, archive_bytes=4096),
+        ),
+    ],
+)
+def test_a_file_sets_the_budget_of_the_archive(lines: str, policy: SnapshotPolicy | None) -> None:
+    Path("cluster/a.toml").write_text(f"{contents()['a.toml']}{lines}\n")
+    file = read_file("cluster/a.toml", MemberFile)
+    member._check("a.toml", {}, file)
+    assert member._arguments_of(file, Credentials.fixed("a.toml", file)).get("snapshots") == policy
+
+
+@pytest.mark.parametrize("key", ["archive_seconds", "archive_bytes"])
+def test_a_member_refuses_a_negative_budget(key: str, capsys: pytest.CaptureFixture[str]) -> None:
+    Path("cluster/a.toml").write_text(f"{contents()['a.toml']}{key} = -1\n")
+    assert run(["replica", "serve", "--config", "cluster/a.toml"]) == 2
+    assert f"{key} must not be negative" in capsys.readouterr().err
 
 
 def test_renewing_keeps_edits_and_the_files_of_clients() -> None:
