@@ -1,6 +1,8 @@
-"""A class with a dangerous command, and two edits of it."""
+"""A class with a dangerous command, and some variants of it."""
 
 from __future__ import annotations
+
+import time
 
 import oarlock
 
@@ -42,3 +44,19 @@ class StoreWithMore(Store):
     @oarlock.command
     def note(self, key: int) -> None:
         self.rows[key] = 1
+
+
+class StoreWithPrices(Store):
+    def __init__(self, prices: dict[int, int]) -> None:
+        super().__init__()
+        self.prices = prices
+
+    @oarlock.command
+    def note(self, key: int) -> None:
+        self.rows[key] = self.prices[key]
+
+
+class StoreWithClock(Store):
+    @oarlock.command
+    def note(self, key: int) -> None:
+        self.rows[key] = time.time_ns()

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.library.stores import Store, StoreWithFee, StoreWithMore
+from tests.library.stores import Store, StoreWithClock, StoreWithFee, StoreWithMore, StoreWithPrices
 from tests.older_release import RELEASE, environment_of
 from tests.polling import PATIENCE, insist
 
@@ -195,6 +195,68 @@ def test_a_changed_command_with_the_same_results_gives_no_past(
     shutil.rmtree(data / "checksums")
     with pytest.raises(oarlock.IncompatibleCode, match="no record"):
         rows_at(data, noted)
+
+
+def note_and_wipe(replica: Replica[Any], monkeypatch: pytest.MonkeyPatch) -> int:
+    """Return the index of a command whose result says nothing, and which has no checksum of the state."""
+    with monkeypatch.context() as patch:
+        patch.setattr(checksum_files.ChecksumFiles, "add_state", lambda *_: None)
+        replica.submit(Store.note, 5)
+        noted = replica.status().applied_index
+        replica.submit(Store.wipe, "")
+    return noted
+
+
+def test_other_settings_give_no_past(member: Make, data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with member(StoreWithPrices({5: 10})) as replica:
+        noted = note_and_wipe(replica, monkeypatch)
+    assert rows_at(data, noted, StoreWithPrices({5: 10})) == {5: 10}
+    with pytest.raises(oarlock.IncompatibleCode, match="other settings"):
+        rows_at(data, noted, StoreWithPrices({5: 99}))
+
+
+def test_a_past_that_depends_on_the_clock_comes_with_a_warning(
+    member: Make, data: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with member(StoreWithClock()) as replica:
+        noted = note_and_wipe(replica, monkeypatch)
+    rows_at(data, noted, StoreWithClock())
+    assert re.search(f"state at index {noted} may differ.*note uses time.time_ns", caplog.text)
+
+
+def test_checksums_that_begin_anew_follow_the_archived_ones(
+    member: Make, data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A canary that is rolled back removes its checksums, as does an operator who accepts a new outcome."""
+    with member(Store()) as replica:
+        replica.submit(Store.add, 0, 1)
+        early = replica.status().applied_index
+        for _ in range(3):
+            index = fill(replica, 1)
+        insist(lambda: has_archived_checksums(data, index // 2))
+    shutil.rmtree(data / "checksums")
+    monkeypatch.setattr(checksum_files, "_FILE_BYTES", 1 << 20)
+    with member(StoreWithMore()) as replica:
+        noted = note_and_wipe(replica, monkeypatch)
+    with pytest.raises(oarlock.IncompatibleCode, match="code of note has changed"):
+        rows_at(data, noted)
+    assert rows_at(data, noted, StoreWithMore())[5] == 1
+    assert rows_at(data, early) == {0: 1}
+
+
+def test_a_stopped_member_that_has_lost_commands_gives_no_backup(
+    member: Make, cli: Cli, data: Path, tmp_path: Path
+) -> None:
+    with member(Store()) as replica:
+        fill(replica, 1, keys=1)
+        shutil.copytree(data / "snapshots", tmp_path / "snapshots")
+        replica.submit(Store.wipe, "long" * 2000)
+        shutil.copytree(data / "wal", tmp_path / "wal")
+    for name in ("snapshots", "wal"):  # These are the files that a crash would have left.
+        shutil.rmtree(data / name)
+        shutil.move(tmp_path / name, data)
+    max(data.glob("wal/*.log")).unlink()
+    assert "no snapshot has all" in cli("replica", "backup", data, tmp_path / "backup", code=2)
 
 
 def test_the_archive_can_be_turned_off(member: Make, data: Path) -> None:

@@ -237,15 +237,12 @@ def _copy_backup(data_dir: Path, file: Path, timeout: float) -> int:
     from oarlock.library.consistency.past import Past
     from oarlock.library.consistency.replay import newest_snapshot
     from oarlock.library.member.admin_requests import is_running, send_request
-    from oarlock.raft.types import COMMAND
 
     if is_running(data_dir):
         send_request(data_dir, "snapshot", timeout)
         _warn_of(data_dir, "omissions", timeout)
-    else:
-        past = Past(data_dir)
-        if not past.snapshots or any(each.kind is COMMAND for each in past.entries(past.snapshots[-1])):
-            raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
+    elif not Past(data_dir).is_all_in_snapshot():
+        raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
     snapshot, chunks = read_backup(newest_snapshot(data_dir))
     write_backup(file, snapshot, chunks)
     return snapshot.index

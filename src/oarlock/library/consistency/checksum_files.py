@@ -115,16 +115,19 @@ def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
 
 def read_all_checksums(data_dir: Path, owner: int) -> RecordedChecksums:
     """Like `read_checksums`, together with the archive. The member may be running."""
-    contents = {}
+    current, archived = {}, []
     # In this order, a file that is being moved is not missed.
     for path in _files(data_dir / DIRECTORY):
         with suppress(FileNotFoundError):
-            contents[path.name] = path.read_bytes()
+            current[path.name] = path.read_bytes()
     for each in archived_files(RealFiles(), data_dir):
         if each.owner == owner and _NAME.fullmatch(each.original):
             with suppress(FileNotFoundError):
-                contents.setdefault(each.original, (data_dir / ARCHIVE / each.name).read_bytes())
-    return _parse((contents[name] for name in sorted(contents)), owner)
+                archived.append(content := (data_dir / ARCHIVE / each.name).read_bytes())
+                if each.original in current and content.startswith(current[each.original]):
+                    del current[each.original]  # It has just been moved.
+    # The names do not give the order, because they begin anew once the checksums have been removed.
+    return _parse([*archived, *current.values()], owner)
 
 
 def _parse(contents: Iterable[bytes], owner: int) -> RecordedChecksums:

@@ -7,9 +7,10 @@ difference. So the commands that follow the last equal checksum must also have t
 
 from __future__ import annotations
 
+import logging
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 from oarlock.caching import cached_property
 from oarlock.errors import DataDirError, IncompatibleCode, StorageError, UsageError
 from oarlock.library.backups import ReadOnlyFiles
+from oarlock.library.consistency.chance_in_commands import chance_warnings
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import RecordedChecksums, read_all_checksums
 from oarlock.library.consistency.code_identity import Code
@@ -35,6 +37,8 @@ from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.storage import DataDir
 from oarlock.storage.datadir import unusable
 from oarlock.storage.stored_log import StoredLog
+
+_log = logging.getLogger("oarlock.library")
 
 _BATCH_ENTRIES = 256
 _ADVICE = "To get the state of that time, use the code that the member ran then"
@@ -82,6 +86,17 @@ class Past:
     def base_of(self, index: int) -> int:
         """Return the index of the last snapshot up to an index, or 0."""
         return max((each for each in self.snapshots if each <= index), default=0)
+
+    def is_all_in_snapshot(self) -> bool:
+        """Return whether the newest snapshot is known to include every command in the log."""
+        if not self.snapshots:
+            return False
+        index = self.snapshots[-1]
+        for entry in self.entries(index):
+            if entry.kind is COMMAND or entry.index != index + 1:
+                return False
+            index += 1
+        return index >= self.recorded.last
 
     def date_of(self, entry: Entry) -> float | None:
         """Return about when an entry was appended, in Unix time; None if the member has not recorded that."""
@@ -251,12 +266,26 @@ class Rerun:
         codes = self._recorded.codes_from(first)
         if None in codes or not any(first in each and index in each for each in self._ranges):
             raise IncompatibleCode(f"the member has no record of what {entries} did{self._instead()}")
+        unproven = f"no checksum shows that {entries} still have the same effect{self._instead()}"
         for earlier in filter(None, codes):
             if changed := _changes(self._checked.code, earlier, names, from_start=first == 1):
                 raise IncompatibleCode(
-                    f"the code of {', '.join(changed[:NAMES_MAX])} has changed, and no checksum shows that "
-                    f"{entries} still have the same effect{self._instead()}"
+                    f"the code of {', '.join(changed[:NAMES_MAX])} has changed, and {unproven}"
                 )
+            if self._has_other_settings(earlier):
+                raise IncompatibleCode(f"the member ran with other settings, and {unproven}")
+        with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
+            for each in chance_warnings(self._checked.adapter):
+                _log.warning(
+                    "the state at index %d may differ from the member's%s: %s", index, self._instead(), each
+                )
+
+    def _has_other_settings(self, earlier: Code) -> bool:
+        code = self._checked.code
+        if code.whole == earlier.whole:
+            return False
+        is_same_program = (code.sources, code.commands) == (earlier.sources, earlier.commands)
+        return is_same_program or bool(self._checked.adapter.backend.changed_settings)
 
     def _instead(self) -> str:
         equal_at = self._checked.replay.equal_at
