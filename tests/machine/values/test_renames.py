@@ -155,7 +155,8 @@ def test_both_versions_agree_inside_other_values(kind: str, place: str) -> None:
 
 @pytest.mark.parametrize("kind", ["dataclass", "model", "typed dict", "named tuple"])
 def test_both_versions_agree_inside_a_field_that_only_pydantic_knows(kind: str) -> None:
-    check_both_ways(in_model(*order(kind, "at")), in_model(*order(kind, "when")))
+    before, after = in_model(*order(kind, "at")), in_model(*order(kind, "when"))
+    check_both_ways(before, after, by_name=kind != "named tuple")
 
 
 @pytest.mark.parametrize("kind", ARRAYS)
