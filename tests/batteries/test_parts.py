@@ -253,3 +253,18 @@ def test_a_part_can_be_retired_with_the_name_of_its_owner() -> None:
     before.stock["oar"], before.prices["oar"] = 1, 2
     copied(started(before), started(after))
     assert after.prices.copy() == {"oar": 2}
+
+
+def test_an_object_that_a_command_replaces_is_no_part() -> None:
+    class Replacing(AnnotatedStore):
+        @oarlock.command
+        def reset(self) -> None:
+            self.inventory, self.prices = Inventory(), Dict[str, int]()
+
+    adapter = MachineAdapter(store := Replacing())
+    with pytest.raises(UsageError, match="not a part"):  # Its commands would change the first object.
+        name_of_part(store, store.inventory)
+    assert "inventory.add" not in adapter.commands.by_name
+    assert "`reset` assigns it" in adapter.backend.no_snapshots
+    [warning] = adapter.backend.surprises.values()
+    assert warning.startswith("`reset` assigns the attribute prices")

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import dis
+import inspect
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache
-from types import MethodType
+from itertools import pairwise
+from types import FunctionType, MethodType
 from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.machine.declare import StateMachine, check_method, kind_of
+from oarlock.machine.direct_calls import original_function
 from oarlock.machine.values.annotations import annotated_names
 from oarlock.machine.values.former_names import by_former_names, current_name
 from oarlock.machine.values.generics import GenericMachine
@@ -81,13 +85,43 @@ def _is_annotated_class(cls: Any) -> bool:
 
 
 def annotated_parts(machine: object) -> dict[str, Any]:
-    """Return the parts that are annotated classes, by attribute name. A dataclass is stored as a record."""
+    """Return the parts that are annotated classes, by attribute name.
+
+    A dataclass is stored as a record instead. An attribute that a method replaces is no part, because
+    commands and handles would go on using the first object.
+    """
     cls, own = type(machine), getattr(machine, "__dict__", {})
     found = {name: each for name, each in own.items() if is_annotated(each)}
     if not found or issubclass(cls, Parts):
         return found
     names = annotated_names(cls) - declared_by(cls).caches if is_annotated(machine) else set()
+    names -= replaced_attributes(cls).keys()
     return {name: each for name, each in found.items() if name in names and style_of(type(each)) is None}
+
+
+@lru_cache(maxsize=4096)
+def _replaced_attributes(cls: Any) -> Mapping[str, str]:
+    found: dict[str, str] = {}
+    for name in dir(cls):
+        method = original_function(inspect.getattr_static(cls, name, None))
+        if type(method) is FunctionType and name not in ("__init__", "__post_init__", "restore"):
+            found |= dict.fromkeys(_assigned_to_self(inspect.unwrap(method)), name)
+    return found
+
+
+replaced_attributes: Callable[[Any], Mapping[str, str]] = _replaced_attributes
+"""Returns the attributes that a class visibly assigns after its construction, each with such a method."""
+
+
+def _assigned_to_self(method: Any) -> Iterator[str]:
+    if (code := getattr(method, "__code__", None)) is None or not code.co_argcount:
+        return
+    steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
+    for before, step in pairwise(steps):
+        # Since Python 3.13, one instruction may load two variables.
+        owner = before.argval[-1] if type(before.argval) is tuple and before.argval else before.argval
+        if step.opname in ("STORE_ATTR", "DELETE_ATTR") and owner == code.co_varnames[0]:
+            yield step.argval
 
 
 def parts_of(machine: object) -> dict[str, Any]:

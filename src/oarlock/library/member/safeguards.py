@@ -160,7 +160,8 @@ class Safeguards:
 
     def _may_snapshot(self) -> bool:
         """Whether an optional snapshot is useful. One that the majority cannot read hinders a rollback."""
-        return self._machine.adapter.snapshots_enabled and not self._machine.adapter.backend.provisional
+        adapter = self._machine.adapter
+        return adapter.snapshots_enabled and not (adapter.backend.provisional or adapter.backend.awaits_peers)
 
     async def _snapshot_in_pauses(self) -> None:
         """Write a snapshot of a small state when writes pause, and of any state that has shrunk."""

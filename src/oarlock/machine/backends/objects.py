@@ -14,7 +14,7 @@ from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.levels import Since
-from oarlock.machine.parts import by_prefix
+from oarlock.machine.parts import by_prefix, replaced_attributes
 from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.census import Stepwise, finish
@@ -36,6 +36,7 @@ from oarlock.machine.values.annotations import annotated_names
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.former_names import DECLARATION, check_former_names, former_names
+from oarlock.machine.values.generics import GenericMachine
 from oarlock.machine.values.graph import caches_of
 
 T = TypeVar("T")
@@ -86,6 +87,7 @@ class ObjectBackend(Backend):
                     f"a command calls `pop` of the set {name}, which returns other items once a snapshot has "
                     "been loaded: if that matters, remove the `min` instead, or use a list"
                 )
+        self.surprises |= _replaced_batteries(machine)
         self.has_anchors = self._methods is not None and self._methods.has_anchors()
         self._originals = Originals(machine, self.surprises)
         with suppress(Exception):  # see `_live_sums`
@@ -124,6 +126,11 @@ class ObjectBackend(Backend):
         # Once the cluster has a snapshot, a member that could not read the next one cannot run anyway.
         is_new = self._derived.is_new and not self._has_loaded
         return Since.MORE_DERIVED_SNAPSHOTS if is_new else Since.DERIVED_SNAPSHOTS
+
+    @property
+    def awaits_peers(self) -> bool:  # compat-peer: 0.5, which derives no snapshots for such a class
+        is_new = self._derived is not None and self._derived.has_annotated_parts and not self._has_loaded
+        return is_new and self.stateless_peers is not False
 
     def read(self, query: Callable[[], T]) -> T:
         self._queried = True
@@ -177,6 +184,12 @@ class ObjectBackend(Backend):
         decimal: DecimalSettings | None,
     ) -> Stepwise[Capture]:
         """Return the steps of `capture`. What this method does before them is not lost in a forked child."""
+        if self.awaits_peers:
+            problem = (
+                f"Oarlock 0.5 cannot read a snapshot of {self.methods.name}, which has an annotated class as "
+                "a part: snapshots begin once all members have announced code that has them"
+            )
+            raise CaptureFailed(problem) from ValueError(problem)
         self._originals.check()
         steps = self.writer.capture(
             sessions, version, extensions, whole=whole, provisional=self.provisional, decimal=decimal
@@ -193,7 +206,7 @@ class ObjectBackend(Backend):
     def _state_steps(self, level: int) -> Stepwise[Checkable | None]:
         # compat-level: 2, at which all members compute only live checksums of such a class
         is_too_early = level < Since.MORE_DERIVED_SNAPSHOTS <= self.snapshot_level
-        if self._methods is None or is_too_early:
+        if self._methods is None or is_too_early or (self.awaits_peers and self.stateless_peers):
             return self._live_sums()
         try:
             return (yield from self.writer.capture_state(level))
@@ -264,6 +277,19 @@ def _check_renames(machine: StateMachine) -> None:
             check_former_names(type(each), {*all_attributes(each), *annotated_names(type(each))})
         except TypeError as error:
             raise UsageError(str(error)) from None
+
+
+def _replaced_batteries(machine: StateMachine) -> dict[str, str]:
+    """Return a warning for each battery that a method replaces, by its path."""
+    return {
+        f"{prefix}{name}=": (
+            f"`{method}` assigns the attribute {prefix}{name}, but the commands of that battery go on "
+            "changing the first object: if you submit any of them, change the battery itself, as with `clear`"
+        )
+        for prefix, owner in by_prefix(machine).items()
+        for name, method in replaced_attributes(type(owner)).items()
+        if issubclass(type(getattr(owner, "__dict__", {}).get(name)), GenericMachine)
+    }
 
 
 def _unless(objection: Callable[[], str], steps: Stepwise[T]) -> Stepwise[T]:

@@ -14,7 +14,13 @@ from typing import Any
 import msgspec
 
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.parts import Parts, annotated_parts, has_snapshot_methods
+from oarlock.machine.parts import (
+    Parts,
+    annotated_parts,
+    has_snapshot_methods,
+    is_annotated,
+    replaced_attributes,
+)
 from oarlock.machine.snapshots.advice import annotate, declare_cache
 from oarlock.machine.snapshots.chance import drawn_attributes
 from oarlock.machine.snapshots.contents import (
@@ -82,6 +88,7 @@ class DerivedPair:
             name: _error_of_storing(each, own, name) for name, each in hints.items() if name not in parts
         }
         self.unstorable = {name: error for name, error in errors.items() if error}
+        self.unstorable |= _replaced_parts(machine, self.unstorable)
         self.untyped = [
             name for name in self.unstorable if name not in own or isinstance(hints[name], Exception)
         ]
@@ -115,6 +122,11 @@ class DerivedPair:
         """The initial state, if the state machine as a whole cannot be copied."""
         if self.initial.copy is None:
             self._blank = copy_of({name: own[name] for name in hints if name in own}, [(machine, machine)])
+
+    @property
+    def has_annotated_parts(self) -> bool:
+        """Whether a part is an annotated class, which Oarlock 0.5 cannot restore."""
+        return bool(self._pairs)
 
     def _analyze(self, annotated: dict[str, Any]) -> tuple[list[str], list[str]]:
         """Read the commands' code. Return the constants that they could change, and the reasons for doubt."""
@@ -353,6 +365,15 @@ def _types_of_parts(own: dict[str, Any], pairs: dict[str, DerivedPair]) -> dict[
         name: pairs[name].type if name in pairs else hints_of(each.snapshot, each).get("return", Any)
         for name, each in own.items()
         if name in pairs or has_snapshot_methods(each)
+    }
+
+
+def _replaced_parts(machine: StateMachine, unstorable: dict[str, str]) -> dict[str, str]:
+    """Say why an attribute is no part, for each that would be one if no method replaced it."""
+    return {
+        name: f"`{method}` assigns it, which only `__init__` may do with a part"
+        for name, method in replaced_attributes(type(machine)).items()
+        if name in unstorable and is_annotated(attributes(machine).get(name))
     }
 
 
