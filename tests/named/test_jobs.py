@@ -201,6 +201,16 @@ def test_a_late_acknowledgement_ends_the_job(cluster, oarlock_member, meanwhile)
     assert queue.size() == 0
 
 
+def test_a_job_whose_worker_dies_in_the_last_attempt_is_logged_as_dead(cluster, oarlock_member, caplog):
+    queue = cluster.queue("q", str)
+    job = queue.put("poison")
+    cluster.submit(Structures.queue_get, "q", 600.0, 1)
+    oarlock_member.advance(601)
+    queue.take(attempts=1, timeout=0).run(print)
+    assert queue.dead_letters() == ["poison"]
+    assert caplog.text.count(f"job {job} is dead after attempt 1") == 1
+
+
 def test_an_unreadable_job_is_logged_under_its_id(cluster, caplog):
     job = cluster.queue("q", str).put("no mail")
     cluster.queue("q", Mail).take(timeout=0, attempts=2, retry_delay=0).run(print)

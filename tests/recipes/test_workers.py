@@ -15,6 +15,8 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Queue
+from oarlock.library.member import abandoned_jobs
+from oarlock.library.recipes.verdicts import label_of
 from tests.polling import PATIENCE
 
 LONG = 3600.0
@@ -51,6 +53,23 @@ async def test_all_attempts_and_the_death_of_a_job_are_logged_under_one_id(membe
     dead = re.findall(r"job (\w+) is dead after attempt 3, .*: ValueError: too heavy", caplog.text)
     assert len(set(dead)) == 2
     assert failed == 3 * dead
+
+
+async def test_the_jobs_that_a_queue_buries_by_itself_are_logged_within_a_limit(members, caplog, monkeypatch):
+    monkeypatch.setattr(abandoned_jobs, "LINES_MAX", 2)
+    replica = await members.start(kind=Queue[str])
+    for item in "abc":
+        await replica.submit(Queue.put, item)
+    tasks = [await replica.submit(Queue.get, LONG) for _ in "abc"]
+    for task in tasks:
+        await replica.submit(Queue.give_back, task.token)
+    assert await replica.submit(Queue.get, LONG, 1) is None
+    assert await replica.query(Queue.dead_letters) == ["a", "b", "c"]
+    assert re.findall(r"job (\w+) is dead after attempt 1", caplog.text) == [
+        label_of(0, "a"),
+        label_of(0, "b"),
+    ]
+    assert "1 more jobs are dead" in caplog.text
 
 
 async def test_the_last_attempt_is_buried_at_once_and_a_cancelled_future_ends_no_worker(members):

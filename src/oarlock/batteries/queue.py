@@ -20,7 +20,7 @@ from oarlock.machine.built_in.cleanup import is_large, release
 from oarlock.machine.built_in.extensions import require_extensions
 from oarlock.machine.built_in.sorting import sorted_in_steps
 from oarlock.machine.built_in.timeline import Timed, Timeline
-from oarlock.machine.clock import deadline, has_passed, query_clock, running_epoch
+from oarlock.machine.clock import deadline, has_passed, query_clock, running_epoch, running_extensions
 from oarlock.machine.declare import extension
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, Rereadable
 from oarlock.machine.topics import claims, supplies
@@ -343,6 +343,8 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
             if attempts is None or entry.attempts < attempts:
                 break
             self.__oarlock_bury__(entry)
+            if (extensions := running_extensions()) is not None:
+                extensions.on_abandoned(entry)
         self._last_token = max(self._last_token, running_epoch()) + 1
         entry.attempts += 1
         entry.token, entry.until = self._last_token, until

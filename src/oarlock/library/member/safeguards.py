@@ -19,6 +19,7 @@ from oarlock.library.consistency.refusals import refusal_of
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
+from oarlock.library.member.abandoned_jobs import AbandonedJobs
 from oarlock.library.member.admin_requests import serve_requests
 from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
 from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
@@ -71,6 +72,7 @@ class Safeguards:
         self.tasks: list[asyncio.Task[None]] = []
         self._rollout = rollout
         self._peers = peers
+        machine.adapter.extensions.on_abandoned = AbandonedJobs(self._is_replaying).note
         self._check = ReplicaCheck(
             runtime,
             machine,
@@ -137,6 +139,10 @@ class Safeguards:
             if not runtime.fetching and clock() > began + patience:
                 return
             await asyncio.sleep(_POLL_SECONDS)
+
+    def _is_replaying(self) -> bool:
+        running = self._machine.adapter.running
+        return running is None or running.index <= self._machine.replay.last
 
     def _obstacle(self) -> Obstacle | None:
         # The peers may have enabled snapshots at a later index than this member has reached.

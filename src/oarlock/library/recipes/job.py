@@ -44,9 +44,16 @@ from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.long_polls import GLANCE_SECONDS
 from oarlock.library.recipes.job_source import BatterySource, JobSource
 from oarlock.library.recipes.lease import ABANDON_SECONDS, Handle, Lease
-from oarlock.library.recipes.verdicts import REFUND, Verdict, backoff, judge, judge_unreadable, log_death
+from oarlock.library.recipes.verdicts import (
+    REFUND,
+    Verdict,
+    backoff,
+    judge,
+    judge_unreadable,
+    label_of,
+    log_death,
+)
 from oarlock.library.recipes.watch import OUTAGE, pause_after
-from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.results import UnreadableResult, split_result
 
 T = TypeVar("T")
@@ -76,16 +83,6 @@ def items_in_progress() -> list[Any]:
 
 def _jobs_in_progress() -> list[Job[Any]]:
     return [job for each in _entered.get() if (job := each()) is not None and not job._ended]
-
-
-def _label_of(job: int, item: Any) -> str:
-    """Return the name of a job in the log. A token would not do, because each delivery has a new one."""
-    if job:
-        return str(job)
-    try:
-        return f"{checksum(item):08x}"
-    except Exception:  # Some items, such as a `deque`, can only be encoded with the help of their annotation.
-        return f"{checksum(ascii(item)):08x}"
 
 
 class _Stop:
@@ -329,7 +326,7 @@ class Job(Lease, Generic[T]):
             return False
         except UnreadableResult as error:
             raw = _decode_task(error.encoded)
-            self._label, self.attempt = _label_of(raw.job, raw.item), raw.attempt
+            self._label, self.attempt = label_of(raw.job, raw.item), raw.attempt
             verdict = judge_unreadable(error, self._label, raw.attempt, self._attempts, self._retry_delay)
             await self._try(raw.token, verdict)
             task = None
@@ -339,7 +336,7 @@ class Job(Lease, Generic[T]):
             return False
         self.token, self.item, self.attempt = task.token, task.item, task.attempt
         self._note_taken(task)
-        self._label = _label_of(self.id, task.item)  # The handler may change the item.
+        self._label = label_of(self.id, task.item)  # The handler may change the item.
         self._claiming = None
         latency = self._now() - self._renewed_at
         try:

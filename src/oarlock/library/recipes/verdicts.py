@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
 from oarlock.errors import Reject, Retry
+from oarlock.machine.values.compatibility import checksum
 
 _log = logging.getLogger("oarlock.library")
 
@@ -64,6 +65,16 @@ def judge_unreadable(
     text = f"this worker cannot read the item: {error}"
     _log.error("attempt %d of job %s has failed, because %s", attempt, job, text)
     return judge(text, attempt, attempts, backoff(retry_delay, attempt))
+
+
+def label_of(job: int, item: Any) -> str:
+    """Return the name of a job in the log. A token would not do, because each delivery has a new one."""
+    if job:
+        return str(job)
+    try:
+        return f"{checksum(item):08x}"
+    except Exception:  # Some items, such as a `deque`, can only be encoded with the help of their annotation.
+        return f"{checksum(ascii(item)):08x}"
 
 
 def log_death(job: int | str, attempt: int, error: BaseException | str) -> None:

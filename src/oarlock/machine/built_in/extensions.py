@@ -95,6 +95,7 @@ class Extensions(StateMachine):
         cleanup: Frees expired keys and cleared collections in steps.
         on_deadline: Called when a key gets a TTL.
         on_epoch: Called when an epoch begins.
+        on_abandoned: Called with the entry of a job that a queue buries, because it has no attempt left.
     """
 
     def __init__(self, machine: StateMachine) -> None:
@@ -102,6 +103,7 @@ class Extensions(StateMachine):
         self.level = 0
         self.epoch = Epoch()
         self.on_epoch: Callable[[], None] = lambda: None
+        self.on_abandoned: Callable[[Any], None] = lambda entry: None
         self.locks = LockTable()
         self.deadlines: dict[str, Deadlines] = {}
         self.cleanup = Cleanup()
