@@ -18,7 +18,7 @@ metadata:
   name: shop
 spec:
   serviceName: shop
-  replicas: 3  # Scale down by one pod a minute. Any pod may be a voter, and the budget below does not apply.
+  replicas: 3  # Scale down by one pod at a time, because any pod may be a voter.
   podManagementPolicy: Parallel  # The first pod cannot become ready alone.
   selector:
     matchLabels: {app: shop}

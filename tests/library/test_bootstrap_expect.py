@@ -28,6 +28,7 @@ async def fleet(tmp_path: Path):
 @pytest.fixture
 def heals_soon(monkeypatch):
     monkeypatch.setattr(healing, "SILENCE_SECONDS", 1.0)
+    monkeypatch.setattr(healing, "ABSENCE_SECONDS", 1.5)
     monkeypatch.setattr(healing, "_TICK_SECONDS", 0.1)
 
 
@@ -221,6 +222,18 @@ async def test_a_promoted_learner_is_healthy_only_once_the_dead_voter_is_evicted
         assert not fleet["d"].health()
     await fleet.until_healthy()
     assert fleet.voters("d") == "abd"
+
+
+async def test_voters_that_shut_down_together_give_their_votes_to_learners(fleet, monkeypatch):
+    monkeypatch.setattr(healing, "_PASSING_SECONDS", PATIENCE)
+    fleet.directory = None
+    await fleet.start("abc")
+    await fleet["a"].submit(Counter.add, 7)
+    await fleet.start("def")
+    await fleet.until_healthy()
+    await fleet.stop("abc")
+    await fleet.until_voters("def")
+    assert await fleet["d"].submit(Counter.add, 1) == 8
 
 
 class Counter2(Counter, version=2):

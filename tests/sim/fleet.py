@@ -237,7 +237,7 @@ class Fleet:
     # ---- What the orchestrator does
 
     def _faults(self):
-        planned = [self._replace, self._wipe, self._roll, self._remove]
+        planned = [self._replace, self._wipe, self._roll, self._drain, self._remove]
         return [self._isolate, self._pause, *planned, *[self._crash, self._move] * 2 * self.has_disks]
 
     def _found(self):
@@ -309,6 +309,17 @@ class Fleet:
 
         self._operate(old, lambda: leave(runtime.status, configuration, runtime.change_membership, 30.0))
         self.delete(old)
+
+    def _drain(self):
+        """Replace two members that shut down without leaving, as soon as both new ones are healthy."""
+        self.settle()
+        going = self.random.sample(self.containers, 2)
+        self.add()
+        self.add()
+        self.settle()
+        for old in going:
+            self._operate(old, old.node.close)
+            self.delete(old)
 
     def _remove(self):
         self.add()

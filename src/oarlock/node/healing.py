@@ -2,7 +2,8 @@
 
 The leader takes one step at a time. If a voter has been silent for `SILENCE_SECONDS`, it first promotes a
 learner, and only then evicts the voter. It evicts a silent learner right away. These are ordinary membership
-changes, so a wrong diagnosis loses nothing, and a minority can make none of them.
+changes, so a wrong diagnosis loses nothing, and a minority can make none of them. A voter that shuts down
+does not wait for that: it gives its vote to a learner itself.
 
 An eviction differs from a removal in that the configuration does not remember the ID. The member keeps its
 votes and its log, so the leader can add it again under that ID when it calls.
@@ -19,7 +20,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import RequestError
 from oarlock.node.locator import Locator
-from oarlock.raft import Configuration, NodeId, Role
+from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.raft.membership import MEMBERS_MAX, REMOVED_MAX
 from oarlock.raft.types import Change, Eviction
 from oarlock.runtime import Runtime
@@ -31,6 +32,11 @@ from oarlock.wire.handshake import Presence
 _log = logging.getLogger("oarlock.node")
 
 SILENCE_SECONDS = 30.0
+ABSENCE_SECONDS = 600.0
+"""How long a voter without a successor delays a switch of versions. A switch cannot be undone, so it has to
+outlast the reboot of a machine that still has the old code."""
+_PASSING_SECONDS = 3.0
+"""How long a member that shuts down tries to give its vote to a learner."""
 _TICK_SECONDS = 0.5
 
 
@@ -98,7 +104,8 @@ class Healer:
         while True:
             await asyncio.sleep(_TICK_SECONDS)
             self.was_whole()
-            self._runtime.gone = gone = self._count_silence()
+            self._count_silence()
+            gone, self._runtime.gone = self._silent_for(SILENCE_SECONDS), self._silent_for(ABSENCE_SECONDS)
             if self._runtime.role is Role.LEADER:
                 with suppress(RequestError):  # The next tick decides anew.
                     await self._readmit()
@@ -106,13 +113,28 @@ class Healer:
                     await self._promote(gone)
                     await self._evict(gone)
 
-    def _count_silence(self) -> list[NodeId]:
-        """Count one tick, and return the members that are gone."""
+    async def pass_vote_on(self) -> None:
+        """Exchange roles with a learner, if there is one, because this member may never return."""
+        runtime = self._runtime
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_PASSING_SECONDS):
+                while runtime.configuration.is_voter(runtime.node_id) and (spare := await self._successors()):
+                    for learner in spare:
+                        change = Change(promote=(learner.id,), demote=(runtime.node_id,))
+                        with suppress(RequestError):  # It has not caught up, or has got another vote.
+                            await runtime.change_membership(change)
+                            _log.info("member %s now votes in place of this one", learner.label)
+                            return
+                    await asyncio.sleep(runtime.raft.config.heartbeat_interval)
+
+    def _count_silence(self) -> None:
         before, self._silence = self._silence, {}
         for peer, heard_at in self._signs_of_life().items():
             heard_before, ticks = before.get(peer, (None, 0))
             self._silence[peer] = heard_at, ticks + 1 if heard_at == heard_before else 0
-        seconds = max(SILENCE_SECONDS, 2 * self._runtime.raft.config.election_timeout)
+
+    def _silent_for(self, seconds: float) -> list[NodeId]:
+        seconds = max(seconds, 2 * self._runtime.raft.config.election_timeout)
         return [peer for peer, (_, ticks) in self._silence.items() if ticks * _TICK_SECONDS >= seconds]
 
     def _signs_of_life(self) -> dict[NodeId, float | None]:
@@ -128,6 +150,15 @@ class Healer:
         alive = [voter for voter in configuration.voters if voter not in gone]
         if len(alive) >= min(self._max_voters, len(configuration.voters)):
             return
+        for learner in await self._successors():
+            with suppress(RequestError):  # It has not caught up.
+                await runtime.change_membership(Change(promote=(learner.id,), expected_index=index))
+                _log.warning("member %s now votes in place of one that is down", learner.label)
+                return
+
+    async def _successors(self) -> list[Member]:
+        """Return the running learners that may take the vote of another member."""
+        runtime, configuration = self._runtime, self._runtime.configuration
         # A replacement takes the seat of its own predecessor.
         spare = [
             each
@@ -135,14 +166,8 @@ class Healer:
             if runtime.is_connected(each) and not predecessors(configuration, each)
         ]
         urls = [url for each in configuration.members if each.id in spare for url in each.peer_urls]
-        for learner in await self._locator.ask(urls):
-            if learner.expected and learner.may_vote and learner.member.id in spare:
-                with suppress(RequestError):  # It has not caught up.
-                    await runtime.change_membership(
-                        Change(promote=(learner.member.id,), expected_index=index)
-                    )
-                    _log.warning("member %s now votes in place of one that is down", learner.member.label)
-                    return
+        found = await self._locator.ask(urls)
+        return [each.member for each in found if each.expected and each.may_vote and each.member.id in spare]
 
     async def _evict(self, gone: list[NodeId]) -> None:
         runtime, configuration = self._runtime, self._runtime.configuration

@@ -88,6 +88,7 @@ class MemberInstance:
     Attributes:
         parts: an exit stack that closes all opened components, even if `open` has failed.
         machine: the state machine; None until it is open.
+        healer: set by `open` if the member has `bootstrap_expect`.
         incarnations, history, transport, admission, storage, runtime, joins: set by `open`.
     """
 
@@ -102,6 +103,7 @@ class MemberInstance:
         self.incarnations = incarnations
         self.parts = AsyncExitStack()
         self.machine: Machine | None = None
+        self.healer: Healer | None = None
         self.history: HistoryTracker
         self.transport: NodeTransport
         self.admission: Admission
@@ -236,7 +238,7 @@ class MemberInstance:
         if settings.add_self and settings.join:
             self.parts.callback(runtime.spawn(locator.run()).cancel)
         if settings.bootstrap_expect:
-            healer = Healer(runtime, locator, settings.bootstrap_expect, settings.max_voters)
+            self.healer = healer = Healer(runtime, locator, settings.bootstrap_expect, settings.max_voters)
             self.parts.callback(runtime.spawn(healer.run()).cancel)
             has_role = runtime.startup[Step.PROMOTION]
             runtime.startup[Step.PROMOTION] = lambda: (

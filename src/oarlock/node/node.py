@@ -181,11 +181,14 @@ class Node:
             self._deadline.reschedule(asyncio.get_running_loop().time())
 
     async def close(self) -> None:
-        """Transfer leadership, then close everything. Idempotent. Raises `StorageError`."""
+        """Transfer leadership and the vote, then close everything. Idempotent. Raises `StorageError`."""
         runtime = self.runtime
         is_running = runtime is not None and not (runtime.failed.done() or runtime.removed.done())
         if runtime is not None and is_running and (successor := await runtime.hand_over()):
             _log.info("transferred leadership to %x", successor)
+        if is_running and self.instance is not None and self.instance.healer is not None:
+            healer, self.instance.healer = self.instance.healer, None
+            await healer.pass_vote_on()
         if self.instance is not None:
             await self.instance.parts.aclose()
 

@@ -328,7 +328,7 @@ class ChangeRequests:
         """Record this member's new address in the configuration, retrying indefinitely."""
         raft = self.raft
         delay = raft.config.election_timeout
-        dialed = "the members that it finds through join, which needs add_self or bootstrap_expect"
+        dialed = "the members that it finds through join. Only add_self or bootstrap_expect finds them"
         if any(peer.id and peer.name for peer in self.peers):  # Only initial members have both.
             dialed = "the addresses in initial_cluster, which has to list all members, on all members"
         _log.warning(

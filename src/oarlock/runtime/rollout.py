@@ -160,7 +160,7 @@ class Rollout:
             index = runtime.append(encode_switch(version))
             self._logged = runtime.term, version
             _log.info(
-                "all members support state machine version %d: switching to that version at index %d",
+                "all running members support state machine version %d: switching to that version at index %d",
                 version,
                 index,
             )
