@@ -7,6 +7,10 @@ to write at the same time (5.1.2), so that snapshot writes never slow down the d
 Once a snapshot is durable, the member deletes the log entries that the snapshot covers. The most recent of
 those entries are kept, so that slightly lagging followers can catch up without the snapshot.
 
+A follower executes those entries with its own code, and so they are only safe while the code is unchanged. A
+state machine whose code can change has the attribute `same_code`: the range of indexes that it had applied
+with its present code before this start. Other entries are not sent if a loaded snapshot covers them.
+
 If a snapshot cannot be written, because the disk is full or the user's code raises an exception, the member
 retries later, and the log grows until then. Any other failure of the disk stops the member.
 
@@ -106,6 +110,7 @@ class SnapshotWriter:
         self._permitted = asyncio.Event()
         self._pruning: asyncio.Task[None] | None = None
         self._closed = False
+        self._same_code: range | None = getattr(self.machine, "same_code", None)
         self._capacity = math.inf
         """The latest result of `disk_capacity`."""
         self._stuck_since = math.inf
@@ -162,7 +167,7 @@ class SnapshotWriter:
     # ---- Scheduling
 
     def recovered(self, entries: Sequence[Entry], bytes_before: int, applied_index: Index) -> None:
-        """Count the entries that were applied before startup and are not in a snapshot.
+        """Count the entries that were applied before startup and are not in a snapshot, and trim the others.
 
         Args:
             entries: the entries of the log that are in memory.
@@ -173,6 +178,15 @@ class SnapshotWriter:
             self._entries += max(applied_index - since, 0)
             applied = [len(entry.data) for entry in entries if since < entry.index <= applied_index]
             self._bytes += bytes_before + sum(applied)
+            if (same_code := self._same_code) is not None:
+                # Without the first entry, an empty member gets a snapshot even after an undetected change.
+                covered = min(since, applied_index)
+                self._withhold(max(same_code.start - 1, 1) if covered in same_code else covered)
+
+    def _withhold(self, index: Index) -> None:
+        """Drop the entries up to `index` from memory, so that a follower gets a snapshot instead."""
+        self.raft.log.compact(index)
+        self.raft.configurations.compacted(index)
 
     def applied(self, entries: int, size: int) -> None:
         """Count entries that were applied, and check whether a snapshot is due."""
@@ -429,6 +443,8 @@ class SnapshotWriter:
         """Handle a received snapshot that has replaced log and state."""
         self._entries = self._bytes = 0
         self._set_newest(stored)
+        if self._same_code is not None:
+            self._withhold(stored.snapshot.index)  # After a repair, the log still has the covered entries.
         if self.storage is not None and self._pruning is None:
             self._pruning = self._loop.create_task(self._prune(self.storage))
             self._pruning.add_done_callback(self._pruned)

@@ -65,6 +65,7 @@ class CheckedMachine:
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
         omissions: What a snapshot would not restore, as of the latest look at the state.
         unload: If set, it takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.
+        same_code: If set, it limits the entries that followers get: see `oarlock.runtime.snapshot_writer`.
         new_logic: The commands that have changed since the last start, without a declared version.
     """
 
@@ -83,6 +84,7 @@ class CheckedMachine:
         self.closing = False
         self.captures: LargeCaptures | None = None
         self.unload: Callable[[], list[Any]] | None = None
+        self.same_code: range | None = None
         self.new_logic: list[str] = []
         self.snapshot_problem = ""
         self._data_dir = data_dir
@@ -284,10 +286,27 @@ class CheckedMachine:
                 "member has to apply its log from the beginning: give it a Machine in its initial state"
             )
 
+    def read_same_code(self) -> range:
+        """Return the latest indexes that this member is known to have applied with its present code."""
+        if self._data_dir is None:
+            return range(0)
+        try:
+            recorded = read_checksums(self._data_dir / DIRECTORY, _owner(self._data_dir))
+        except OSError:  # `open` reports it.
+            return range(0)
+        if not recorded.results:
+            return range(0)
+        # A gap in the results is a snapshot from a peer, before which this member may have been wrong.
+        latest, present = recorded.ranges()[-1], (self.code.whole, self.code.python)
+        since = latest.stop
+        for first, code in reversed(recorded.codes):
+            if code is None or (code.whole, code.python) != present:
+                break
+            since = first
+        return range(max(since, latest.start), latest.stop)
+
     def _read_checksums(self, data_dir: Path) -> None:
-        directory = data_dir / DIRECTORY
-        identity = DataDir.identity(data_dir)
-        owner = 0 if identity is None else identity.ids[1]
+        directory, owner = data_dir / DIRECTORY, _owner(data_dir)
         try:
             recorded = read_checksums(directory, owner)
             if recorded.canary_of == self.code.sources:  # the majority has applied the log with this code
@@ -310,3 +329,8 @@ class CheckedMachine:
                 self.replay.check_results(first, sums)
             if self.files is not None:
                 self.files.add_results(first, sums)
+
+
+def _owner(data_dir: Path) -> int:
+    identity = DataDir.identity(data_dir)
+    return 0 if identity is None else identity.ids[1]

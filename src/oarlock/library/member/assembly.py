@@ -251,6 +251,7 @@ class _Embedded(Application):
             policy = self._assembly.policy or SnapshotPolicy()
             archive = directory.open_archive(policy.archive_seconds, policy.archive_bytes, time.time)
             self._machine.archive = archive
+        self._machine.same_code = self._machine.read_same_code()
         return self._machine
 
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
