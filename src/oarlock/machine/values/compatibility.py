@@ -72,6 +72,9 @@ class Node(msgspec.Struct, omit_defaults=True, dict=True):
     """For a hidden enum, the names of the innermost fields that have it. Without any, it may be anywhere."""
     was: dict[str, str] = {}
     """The previous name of each renamed field of an array."""
+    inside: int = 0
+    """For a type that only Pydantic knows: the position of its annotation, if that has records, or else 0. It
+    only serves to find unknown fields."""
 
 
 Types = list[Node]
@@ -156,8 +159,10 @@ def mismatches(
     yield from _mismatches(value, reader, writer or [])
 
 
-def _mismatches(plain: Any, reader: Types, writer: Types) -> Iterator[Mismatch]:
-    left = [(plain, reader[0], writer[0] if writer else ANY)]
+def _mismatches(
+    plain: Any, reader: Types, writer: Types, start: tuple[Node, Node] | None = None
+) -> Iterator[Mismatch]:
+    left = [(plain, *(start or (reader[0], writer[0] if writer else ANY)))]
     while left:
         value, ours, theirs = left.pop()
         if type(value) is ObjectKey:
@@ -196,6 +201,16 @@ def _check_value(
     elif node.inner:
         items = [each for pair in value.items() for each in pair] if node.kind == "map" else value
         left += _item_values(items, _inner(node, reader), _inner(meant, writer))
+    else:
+        yield from _check_inside(value, node, meant, reader, writer)
+
+
+def _check_inside(value: Any, node: Node, meant: Node, reader: Types, writer: Types) -> Iterator[Mismatch]:
+    """Yield the unknown fields in a value that Pydantic decodes, which has its own rules for all else."""
+    if node.inside:
+        start = reader[node.inside], writer[meant.inside] if 0 < meant.inside < len(writer) else meant
+        found = _mismatches(value, reader, writer, start)
+        yield from (each for each in found if each.problem is Problem.DROPPED)
 
 
 def _check_number(value: Any, ours: Node, meant: Node, reader: Types) -> Iterator[Mismatch]:

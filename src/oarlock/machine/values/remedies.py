@@ -63,8 +63,8 @@ class Remedies:
         """The line for each field or parameter, by the place where it belongs."""
         self._notes: dict[str, None] = {}
 
-    def compare(self, reader: Types, writer: Types) -> None:
-        """Add the edits for the values of one type."""
+    def compare(self, reader: Types, writer: Types, *, inside: bool = False) -> None:
+        """Add the edits for the values of one type, and with `inside` for what only Pydantic knows of it."""
         reader, writer = distinct(reader), distinct(writer)
         left, seen = [(writer[0], reader[0])], set[tuple[Node, Node]]()
         while left:
@@ -77,6 +77,8 @@ class Remedies:
                 left += [(_type_of(name, meant, writer), _type_of(own, node, reader)) for name, own in names]
             elif meant.kind == node.kind == "enum":
                 self._compare_enums(meant, node)
+            elif inside and meant.inside and node.inside:
+                left.append((writer[meant.inside], reader[node.inside]))
             elif "union" in (meant.kind, node.kind):
                 left += _counterparts(_alternatives(meant, writer), _alternatives(node, reader))
             else:
@@ -120,7 +122,7 @@ class Remedies:
                     self._add_line(f"Above {heir}", "", f'@oarlock.command(was="{name.rpartition(".")[2]}")')
 
     def _compare_parameters(self, command: str, reader: Types, writer: Types) -> None:
-        self.compare(reader, writer)
+        self.compare(reader, writer, inside=True)
         place, (meant, node) = f"Among the parameters of {command}", (writer[0], reader[0])
         for position, name in enumerate(node.names):
             after = reader[node.inner[position]]

@@ -88,6 +88,8 @@ def records_in(tree: Tree, value: Any) -> Iterator[tuple[Tree, Any]]:
             continue
         if tree.kind is Kind.CHOICE:
             left += [(each, value) for each in [_alternative(tree, value)] if each is not None]
+        elif _is_plain_root(tree, value):
+            left.append((tree.inner[0], value))
         elif tree.kind is Kind.RECORD and type(value) is list:
             left += zip(tree.inner, value[tree.record.own_tag is not None :], strict=False)
         elif tree.kind is Kind.RECORD:
@@ -99,6 +101,12 @@ def records_in(tree: Tree, value: Any) -> Iterator[tuple[Tree, Any]]:
             left += [(tree.inner[1], each) for each in value.values()]
         elif isinstance(value, SEQUENCES):
             left += zip(_item_trees(tree, value), value, strict=False)
+
+
+def _is_plain_root(tree: Tree, value: Any) -> bool:
+    """Whether a value is the plain data of a `RootModel`, which has no level for the model itself."""
+    is_plain = type(value) is list or (type(value) is dict and TAG not in value)
+    return is_plain and tree.is_model and tree.cls.__pydantic_root_model__
 
 
 class _Renamer:

@@ -63,9 +63,11 @@ class Schema:
 
     Args:
         subclasses: Whether `types` also describes the loaded subclasses that a tag can name, or which ones.
+        insides: Whether it has `Node.inside`, which Oarlock 0.5 lacks.
 
     Attributes:
         types: The description that is stored and announced.
+        classes: The classes with fields that values may contain, apart from those that only Pydantic knows.
         has_details: Whether values usually have details (`oarlock.machine.values.details`).
         validates: Whether decoding runs the application's code, or checks constraints that `types` omits.
         shape: A checksum of the structure. Checksums of two values are comparable only if their schemas have
@@ -79,7 +81,9 @@ class Schema:
         ordered: Whether equal values have the same encoding in every process. Sets do not.
     """
 
-    def __init__(self, annotation: Any, *, subclasses: bool | Collection[type] = False) -> None:
+    def __init__(
+        self, annotation: Any, *, subclasses: bool | Collection[type] = False, insides: bool = True
+    ) -> None:
         self.defaults: Defaults = {}
         self.optional: Defaults = {}
         self.converts = self.has_decimals = self.has_details = self.validates = False
@@ -87,6 +91,8 @@ class Schema:
         self.types: Types = []
         self._records: dict[Any, int] = {}
         self._subclasses = subclasses
+        self._opaque: list[tuple[Node, Any, str]] = []
+        """The types that only Pydantic knows, each with its model and its field, or "" for all of it."""
         tree = tree_of(annotation)
         outside = {each.cls for each in tree.walk(into_models=False)}
         self._in_models = {each.cls for each in tree.records} - outside
@@ -96,8 +102,51 @@ class Schema:
         self.own_defaults = deepcopy(self.defaults) if subclasses else self.defaults
         if subclasses:
             self._add_subclasses(tree)
+        self.classes: list[type] = [getattr(each, "__origin__", each) for each in self._records]
+        if insides and self._opaque:
+            self._add_insides(tree)
 
-    def _add_subclasses(self, tree: Tree) -> None:
+    def _add_insides(self, tree: Tree) -> None:
+        """Set each `Node.inside`. That changes neither checksums, nor the positions of the other types."""
+        kept = deepcopy(self.optional), self.converts, self.has_decimals, self.ordered
+        before = {name: len(sums) for name, sums in self.defaults.items()}
+        places: dict[tuple[Any, str], int] = {}
+        for node, model, name in self._opaque:  # The list grows, so the inner ones get their turn, too.
+            if (model, name) not in places:
+                start = len(self.types)
+                places[model, name] = self._visit_inside(model, name)
+                if self._subclasses and len(self.types) > start:
+                    self._add_subclasses(tree, start)
+            node.inside = places[model, name]
+        self.optional, self.converts, self.has_decimals, self.ordered = kept
+        if self.own_defaults is not self.defaults:
+            for name, sums in self.defaults.items():
+                if added := sums[before.get(name, 0) :]:
+                    self.own_defaults.setdefault(name, []).extend(added)
+
+    def _visit_inside(self, model: Any, name: str) -> int:
+        """Describe a field of a model, or all of it. Return its position, or 0 if no field can be lost."""
+        holder = Node("")
+        if name or model.__pydantic_root_model__:
+            if not _has_plain_records(model, name or "root"):
+                return 0
+            with suppress(TypeError, NameError, RecursionError):  # Only Pydantic knows a part of the type.
+                self._visit(info_of(tree_of(model.model_fields[name or "root"].annotation)), holder)
+        elif not is_serialized(model, ""):
+            # This model keeps its own unknown fields. Those of a closed record do not count as dropped.
+            holder.inner.append(len(self.types))
+            self.types.append(node := Node("record", label=model.__name__, closed=True))
+            self._visit_fields(model, node)
+        return next(iter(holder.inner), 0)
+
+    def _visit_fields(self, model: Any, node: Node) -> None:
+        for name in model.model_fields:
+            node.names.append(former_names(model).get(name, name))
+            node.values.append([])
+            self._visit(types.AnyType(), node)
+            self._opaque.append((self.types[-1], model, name))
+
+    def _add_subclasses(self, tree: Tree, start: int = 0) -> None:
         """Describe the subclasses. They do not change checksums, because each process may load others."""
         kept = deepcopy(self.optional), self.converts, self.has_decimals, self.ordered
         known = len(self._records)
@@ -106,7 +155,7 @@ class Schema:
         for place, node in enumerate(self.types):  # The list grows, so the subclasses get their turn, too.
             if len(classes) != len(self._records):
                 classes = {at: each for each, at in self._records.items()}
-            if (cls := classes.get(place)) is None:
+            if place < start or (cls := classes.get(place)) is None:
                 continue
             # The subclasses of a generic class depend on its type arguments.
             record = records[cls] if get_origin(cls) is None and cls in records else tree_of(cls)
@@ -150,11 +199,6 @@ class Schema:
         """Whether values may contain objects with fields."""
         return bool(self._records)
 
-    @property
-    def classes(self) -> list[type]:
-        """The classes with fields that values may contain."""
-        return [getattr(each, "__origin__", each) for each in self._records]
-
     def unknown_fields(
         self, encoded: bytes | msgspec.Raw, retired: Collection[str] = ()
     ) -> Iterator[tuple[str, Any]]:
@@ -188,6 +232,7 @@ class Schema:
                 pair for each in self._subclasses_of(tree_of(cls)) for pair in _plain_fields(each.cls)
             ]
             node.hidden = self._hidden_enums([*_plain_fields(cls), *subclasses])
+            self._opaque.append((node, cls, ""))
         inner = [getattr(info, name, None) for name in ("key_type", "value_type", "item_type")]
         inner += [*getattr(info, "item_types", ()), *getattr(info, "types", ())]
         shapes = [self._visit(each, node) for each in inner if each is not None]
@@ -202,6 +247,8 @@ class Schema:
                 self.types[place].hidden = self._hidden_enums(
                     [("", tree_of(cls.model_fields[name].annotation))]
                 )
+            if self.types[place].kind == "any" and not self.types[place].label:
+                self._opaque.append((self.types[place], cls, name))
         return shape
 
     def _visit_record(self, info: Any, node: Node, fields: Collection[types.Field]) -> str:
@@ -390,6 +437,29 @@ def _has_plain_fields(model: Any) -> bool:
         or model.__pydantic_decorators__.model_serializers
         or model.model_config.get("extra") == "allow"
     )
+
+
+def _has_plain_records(model: Any, name: str) -> bool:
+    """Whether a model's field has records, and none of the application's code converts them on their way."""
+    field = model.model_fields[name]
+    tree = tree_of(field.annotation)
+    if not tree.records or is_serialized(model, name) or is_serialized(model, ""):
+        return False
+    inner = [*tree.walk(into_models=False)]
+    classes = [each.cls for each in inner if each.kind is Kind.RECORD and not each.is_model]
+    metadata = [*field.metadata, *(each for part in inner for each in part.metadata)]
+    return not any(map(_is_converting, [*classes, *metadata]))
+
+
+def _is_converting(item: Any) -> bool:
+    """Whether a class, or an item of `Annotated`, may change the fields that Pydantic writes or reads."""
+    decorators = getattr(item, "__pydantic_decorators__", None)
+    if decorators is not None and (decorators.model_serializers or decorators.field_serializers):
+        return True
+    if getattr(item, "__pydantic_config__", {}).get("extra") == "allow":
+        return True
+    is_harmless = type(item).__name__ in ("AfterValidator", "Discriminator", "Tag")
+    return hasattr(item, "__get_pydantic_core_schema__") and not is_harmless
 
 
 def _model_fields(model: Any) -> list[types.Field]:

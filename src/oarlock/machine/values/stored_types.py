@@ -42,7 +42,17 @@ class StoredTypes:
         """
         if ENCODED_TAG not in encoded:
             return self.untagged
-        return self._encoded(frozenset(tree.cls for _, tree in tags_in(self._tree, encoded) if tree))
+        return self._encoded(self._subclasses_in(encoded))
+
+    def has_written(self, encoded: bytes, written: bytes) -> bool:
+        """Whether the types that were stored with a value are those of this annotation."""
+        if written == self.of(encoded):
+            return bool(written)
+        subclasses = self._subclasses_in(encoded)
+        return bool(written) and written == self._encoded(subclasses, insides=False)  # compat-data: 0.5
+
+    def _subclasses_in(self, encoded: bytes) -> frozenset[type]:
+        return frozenset(tree.cls for _, tree in tags_in(self._tree, encoded) if tree)
 
     def translation(self, encoded: bytes | Raw, written: bytes) -> Translation:
         """Return the translation of a stored value, given the types that were stored with it."""
@@ -51,8 +61,8 @@ class StoredTypes:
         # A subclass may have been loaded since the previous call.
         return self._translation(frozenset(each.cls for each in with_subclasses(self._tree)), written)
 
-    def _encode(self, subclasses: frozenset[type]) -> bytes:
-        types = Schema(self._annotation, subclasses=subclasses).types
+    def _encode(self, subclasses: frozenset[type], *, insides: bool = True) -> bytes:
+        types = Schema(self._annotation, subclasses=subclasses, insides=insides).types
         has_names = any(each.names or (subclasses and each.hidden) for each in types)
         return msgspec.msgpack.encode(types) if has_names else b""
 

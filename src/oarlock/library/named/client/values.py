@@ -139,13 +139,13 @@ class Values:
         translation = self._types.translation(stored.value, stored.types)
         raw, details = translation.rewrite(stored.value, stored.details, retired)
         # Validators are only overruled for what this type has stored. Any handle can write to a structure.
-        codec, is_own = self._gate.codec, stored.types and stored.types == self._types.of(bytes(stored.value))
+        codec, is_own = self._gate.codec, self._types.has_written(bytes(stored.value), stored.types)
         value = codec.load(raw) if is_own else codec.decode(raw)
         if self._has_floats and (problem := rounding_in(raw, partial(codec.encode, value))):
             raise Untranslatable(problem)
         if details is not None:
             may_change = self._tree.has_code and not self._gate.exactness.covers_type
-            is_exact = bool(is_own) and not (may_change or self.has_tags(encoded))
+            is_exact = is_own and not (may_change or self.has_tags(encoded))
             value = with_details(value, placed(details, value, raw, is_exact=is_exact), trusted=False)
         return value, translation.dropped(raw) if self._classes else []
 
