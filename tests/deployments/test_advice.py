@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from types import ModuleType
 from typing import Any
+from zlib import crc32
 
 import pytest
 
@@ -20,15 +21,15 @@ from oarlock.sync import Replica
 PROGRAM = """
 import enum
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import date, datetime, timedelta
 from decimal import Decimal
-from typing import NamedTuple, NotRequired, TypedDict
+from typing import Annotated, NamedTuple, NotRequired, TypedDict
 from uuid import UUID, uuid4
 
 import msgspec
 import oarlock
 import pydantic
-from oarlock.batteries import Dict
+from oarlock.batteries import Counter, Dict, List, Queue, Set
 
 
 class State(enum.Enum):
@@ -57,6 +58,9 @@ class Line:
 
 class Gift(pydantic.BaseModel):
     text: str
+    hours: int = 2
+    year: int = pydantic.Field(2019, ge=0)
+    code: str = "007"
 
 
 class Order(pydantic.BaseModel):
@@ -64,6 +68,9 @@ class Order(pydantic.BaseModel):
     note: str
     lines: list[Line]
     state: State
+    days: list[int] = [3]
+    rate: int = 12
+    back: datetime | None = None
     gifts: list[Gift] = pydantic.Field(max_length=3)
 
 
@@ -72,12 +79,16 @@ class Shop(oarlock.StateMachine):
     extras: tuple[Place, Card, Options] | None
     total: int
     stock: Dict[str, int]
+    spare: dict[int, Line]
+    mail: Queue[str]
 
     def __init__(self) -> None:
         self.orders = []
         self.extras = None
         self.total = 0
         self.stock = Dict[str, int]()
+        self.spare = {}
+        self.mail = Queue[str]()
 
     @oarlock.command
     def place(self, order: Order, amount: int) -> None:
@@ -88,18 +99,22 @@ class Shop(oarlock.StateMachine):
         self.extras = Place(1, 2), {"number": "4711"}, Options()
         self.total += 7
         self.stock["oar"] = 3
+        self.spare[1] = Line(item="rope", count=1)
+        self.mail.put("hello")
 
     @oarlock.query
     def shown(self) -> str:
-        return repr([self.orders, self.extras, self.total, self.stock.copy()])
+        return repr([self.orders, self.extras, self.total, self.stock.copy(), self.spare, len(self.mail)])
 """
 
 
 @contextmanager
 def running(source: str, directory: Path) -> Iterator[tuple[Any, Any]]:
     sys.modules["shop"] = program = ModuleType("shop")
+    program.__file__ = str(directory.with_name(f"shop_{crc32(source.encode())}.py"))
+    Path(program.__file__).write_text(source)
     try:
-        exec(source, vars(program))
+        exec(compile(source, program.__file__, "exec"), vars(program))
         with closing(PortReservation()) as ports:
             listen = f"http://{HOST}:{ports.take()}"
             peers = {"a": f"http://{HOST}:1"}
@@ -117,6 +132,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Path:
     root = tmp_path_factory.mktemp("stored")
     with running(PROGRAM, root / "stopped") as (program, replica):
         order = {"customer": "ann", "note": "ring", "lines": [{"item": "oar", "count": 2}], "state": 2}
+        order["back"] = "2027-01-01T05:00:00"
         replica.submit(program.Shop.place, program.Order(**order, gifts=[{"text": "hi"}]), 5)
         replica.submit(program.Shop.note)
     shutil.copytree(root / "stopped", root / "crashed")
@@ -167,6 +183,9 @@ def in_parameters(source: str, name: str, line: str) -> str:
 
 PLACES = {
     "In the body of": in_body,
+    "In the __init__ of": lambda source, _, line: re.sub(
+        rf"{line.partition(' = ')[0]} = .*", lambda _: line, source, count=1
+    ),
     "In the class statement of": in_statement,
     "Among the parameters of": in_parameters,
     "Above": lambda source, name, line: source.replace(
@@ -175,6 +194,7 @@ PLACES = {
 }
 RENAME_FIELD, REMOVE_FIELD = {"customer": "buyer"}, {"    note: str\n": ""}
 RENAME_ATTRIBUTE = {"total": "revenue"}
+DAYS = {"days: list[int]": "days: list[timedelta]"}
 EDITS: dict[str, tuple[dict[str, str], str]] = {
     "rename a field": (RENAME_FIELD, "buyer='ann'"),
     "rename a field that only Pydantic knows": ({"text: str": "greeting: str"}, "greeting='hi'"),
@@ -205,6 +225,28 @@ EDITS: dict[str, tuple[dict[str, str], str]] = {
         "), {'oar'",
     ),
     "retype an attribute": ({"total: int": "total: str", "total = 0": "total = ''"}, " 7, "),
+    "make a dictionary a battery, and rename its class": (
+        {"Line": "Row", "dict[int, Row]": "Dict[int, Row]", "spare = {}": "spare = Dict[int, Row]()"},
+        "{1: Row(item='rope', count=1)}",
+    ),
+    "make a battery a dictionary": ({"Dict[str, int]()": "{}", "Dict[": "dict["}, "{'oar': 3}"),
+    "make a queue a list": ({"Queue[str]()": "[]", "Queue[": "list["}, "}, 1]"),
+    "make a queue another battery": ({"Queue[": "Set["}, "}, 1]"),
+    "retype the items of batteries": (
+        {"Dict[str, int]": "Dict[str, str]", "Queue[str]": "Queue[int]"},
+        "{'oar': 3}",
+    ),
+    "add a constraint": ({"seat: int": "seat: Annotated[int, msgspec.Meta(le=1)]"}, "seat=2"),
+    "add a constraint to a model, and retype a later field": (
+        {"rate: int = 12": "rate: int = pydantic.Field(1, le=11)", "back: datetime": "back: date"},
+        "rate=12, back=datetime.datetime(2027, 1, 1, 5, 0)",
+    ),
+    "make a number a duration": (DAYS, "days=[3]"),
+    "give other meanings where only Pydantic knows the types": (
+        {"hours: int": "hours: timedelta", "code: str": "code: int"}
+        | {"year: int": "year: datetime", "2019, ge=0": "None, ge=datetime(1900, 1, 1)"},
+        "hours=2, year=2019, code='007'",
+    ),
     "four at once": (
         RENAME_FIELD | REMOVE_FIELD | RENAME_ATTRIBUTE | {"count: int": "count: str"},
         "buyer='ann', lines",
@@ -216,6 +258,7 @@ EDITS_AFTER_A_CRASH: dict[str, tuple[dict[str, str], str]] = {
     "add a parameter": ({"amount: int": "amount: int, fee: int"}, "ann"),
     "remove a parameter": ({", amount: int": ""}, "ann"),
     "retype a parameter": ({"amount: int": "amount: str"}, "ann"),
+    "make a number a duration": (DAYS, "days=[3]"),
 }
 
 
@@ -224,6 +267,7 @@ def check_advice(data: Path, edits: dict[str, str], expected: str) -> None:
     with pytest.raises(oarlock.IncompatibleCode) as refusal, running(source, data):
         pass
     assert "".join(traceback.format_exception(refusal.value)).count("Traceback") == 1
+    assert not re.search(r"Stored\b(?! values)|Entry", str(refusal.value))
     with running(following(str(refusal.value), source), data) as (program, replica):
         assert expected in replica.query(program.Shop.shown)
 
@@ -238,3 +282,25 @@ def test_an_edit_starts_once_the_advice_is_followed(stored: Path, tmp_path: Path
 @pytest.mark.parametrize("edit", EDITS_AFTER_A_CRASH)
 def test_the_log_is_replayed_once_the_advice_is_followed(stored: Path, tmp_path: Path, edit: str) -> None:
     check_advice(shutil.copytree(stored / "crashed", tmp_path / "data"), *EDITS_AFTER_A_CRASH[edit])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("data", "edits", "line"),
+    [
+        ("stopped", {"back: datetime": "back: date"}, "back: datetime | None = None"),
+        (
+            "stopped",
+            {"rate: int = 12": "rate: date = date(2027, 1, 1)"},
+            "rate: date | int = date(2027, 1, 1)",
+        ),
+        ("crashed", {"amount: int": "amount: str = 'none'"}, "amount: str | int = 'none'"),
+    ],
+)
+def test_a_line_keeps_its_default(
+    stored: Path, tmp_path: Path, data: str, edits: dict[str, str], line: str
+) -> None:
+    directory = shutil.copytree(stored / data, tmp_path / "data")
+    with pytest.raises(oarlock.IncompatibleCode) as refusal, running(edited(PROGRAM, edits), directory):
+        pass
+    assert str(refusal.value).endswith(f"\n    {line}")

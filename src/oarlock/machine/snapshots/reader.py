@@ -31,11 +31,12 @@ from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece
 from oarlock.machine.snapshots.stand_ins import Endless, Trial
 from oarlock.machine.snapshots.state_capture import Drop, frozen_header, ignore_drop
 from oarlock.machine.snapshots.streaming import StateStream, battery_at, read_outline
-from oarlock.machine.values.compatibility import Types, checksum, is_listed
+from oarlock.machine.values.compatibility import Types, Untranslatable, checksum, is_listed
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.encoded import Encoded, array_header, decode_plain
+from oarlock.machine.values.misfits import misfits_in, reinterpretation
 from oarlock.machine.values.placement import placed
-from oarlock.machine.values.pydantic_models import Incomplete, encode_value
+from oarlock.machine.values.pydantic_models import Incomplete, encode_value, is_model
 from oarlock.machine.values.remedies import Remedies
 from oarlock.machine.values.rewritten_fields import rewritten_field
 from oarlock.machine.values.rounding import rounding_in
@@ -108,10 +109,9 @@ class StateReader:
     def _refusal(self, error: Exception, stored: SnapshotContent | None) -> IncompatibleCode:
         """Return the error for a snapshot that does not match the class. It ends with the lines to write."""
         methods, problem = self.methods, str(error)
+        start = f"the snapshot does not match {methods.name}{'.restore' * (not methods.is_derived)}"
         if not isinstance(error, UnknownField):
-            problem = (
-                f"the snapshot does not match {methods.name}{'.restore' * (not methods.is_derived)}: {error}"
-            )
+            problem = f"{start}: {error}"
         if stored is not None:
             classes = [*methods.classes(), *map(type, machines_in(methods.machine))]
             remedies = Remedies(type(methods.machine), classes, stored.version, problem)
@@ -119,6 +119,9 @@ class StateReader:
                 self._compare(remedies, stored.types, stored.state)
             if isinstance(error, UnknownField):
                 remedies.remove(error.field)
+            elif remedies.problems and any(map(is_model, classes)):
+                # Pydantic's first error may be a violated constraint, which only draws a warning.
+                problem = f"{start}: {'; '.join(remedies.problems)}"
             if advice := str(remedies):
                 return IncompatibleCode(
                     f"{problem}. Run the code that wrote it, or edit this code.\n{advice}"
@@ -129,8 +132,12 @@ class StateReader:
         """Compare the types of this state machine and its parts with those of a snapshot."""
         path = self.methods.path
         if not self.parts and written.get(path):
-            remedies.compare(self.methods.schema.types, written[path])
             tree, described = self.methods.codec.tree, self.methods.schema.classes
+            ours = self.methods.schema.types
+            with suppress(Untranslatable):  # Its cause is found by comparing the types.
+                state = msgspec.Raw(Translation(ours, written[path]).rewrite(state)[0])
+            remedies.add_misfits(misfits_in(tree, decode_plain(state)))
+            remedies.compare_state(ours, written[path], self.methods.machine, path)
             if any(each.cls not in described for each in tree.records):
                 remedies.compare_hidden(tree, decode_plain(state), described)
         prefix = f"{path}." if path else ""
@@ -274,6 +281,9 @@ class StateReader:
             return state
         state = with_details(state, placed(details, state, encoded))
         is_changed = content.types.get(self.methods.path) != schema.types
+        may_be_retyped = is_changed or any(each.kind == "any" for each in schema.types)
+        if differs and may_be_retyped and (problem := reinterpretation(self.methods.codec.tree, encoded)):
+            raise Untranslatable(problem)
         if (is_changed and schema.converts) or (differs and schema.validates):
             self._refuse_rounding(state, encoded)  # This comes after the details, which may undo a rounding.
         if differs and schema.validates and content.format >= LEVEL_FORMATS[Since.DETAILS]:

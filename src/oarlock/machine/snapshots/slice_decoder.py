@@ -26,6 +26,7 @@ from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.encoded import Step, header
 from oarlock.machine.values.gate import with_text_dates
+from oarlock.machine.values.misfits import reinterpretation
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import ENCODED_TAG
@@ -68,6 +69,8 @@ class _Type:
         was_validated = differs and schema.validates
         may_round = was_validated or (is_changed and schema.converts)
         if may_round and rounding_in(encoded, lambda: self._encode(value)):
+            raise NeedsOnePiece
+        if was_validated and reinterpretation(self.codec.tree, encoded):
             raise NeedsOnePiece
         if was_validated and rewritten_field(self.codec.tree, encoded, self._encode(value)):
             raise NeedsOnePiece

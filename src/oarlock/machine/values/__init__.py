@@ -13,5 +13,7 @@ lacks. `renames` stores a field under the name that its class declares in `forme
 `schema` describes a type by name. With two such descriptions, `compatibility` decides whether one version of
 a type reads what another has written, and `translation` and `placement` adapt a value and its details.
 `other_versions` finds the log entries that a version would misread. `loans` lets a command go on changing
-what it has stored in a battery. `remedies` finds the lines of code with which a refusal ends.
+what it has stored in a battery. `misfits` finds the stored values that a type rejects or would give another
+meaning. `remedies` finds the lines of code with which a refusal ends, with `battery_types` and
+`source_lines`.
 """

@@ -8,16 +8,24 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Mapping
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
 
 from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.values.battery_types import BATTERIES, kind_of_value, with_batteries
 from oarlock.machine.values.compatibility import Node, Types, changed_default, field_names, is_listed
-from oarlock.machine.values.former_names import DECLARATION, former_names
+from oarlock.machine.values.former_names import DECLARATION, by_former_names, former_names
+from oarlock.machine.values.graph import attributes
+from oarlock.machine.values.misfits import Misfit
 from oarlock.machine.values.pydantic_models import is_model
 from oarlock.machine.values.renames import records_in
 from oarlock.machine.values.schema import Schema
+from oarlock.machine.values.source_lines import default_of_field, default_of_parameter
 from oarlock.machine.values.tags import TAG
 from oarlock.machine.values.translation import distinct
-from oarlock.machine.values.type_tree import Tree
+from oarlock.machine.values.type_tree import Kind, Tree
 from oarlock.machine.versions import declared_by
 
 _RECORDS = ("record", "array")
@@ -37,6 +45,7 @@ _DEFAULTS = {
     "bytes": 'b""',
     "decimal": "Decimal(0)",
 }
+_ACCEPT_STORED = "An annotation has to accept the stored values, until a command has converted them"
 _NAMES_MAX = 20
 """The stored types may come from another member, so a message lists only so many lines for each class."""
 
@@ -62,10 +71,36 @@ class Remedies:
         self._lines: dict[str, dict[str, str]] = {}
         """The line for each field or parameter, by the place where it belongs."""
         self._notes: dict[str, None] = {}
+        self._misfits: dict[tuple[str, str], dict[tuple[Tree, type], Misfit]] = {}
+        """The stored values that do not fit, by the names of their class and their field."""
+
+    @property
+    def problems(self) -> list[str]:
+        """Describes one stored value of each field that does not fit."""
+        return [str(next(iter(each.values()))) for each in self._misfits.values()][:_NAMES_MAX]
+
+    def add_misfits(self, misfits: Iterable[Misfit]) -> None:
+        """Note the stored values that do not fit, before their types are compared."""
+        for each in misfits:
+            record, key, *_ = each.place
+            label = "" if record is None else record.cls.__name__
+            found = self._misfits.setdefault((label, self._current(label, key)), {})
+            found.setdefault((each.tree, type(each.value)), each)
+
+    def compare_state(self, reader: Types, writer: Types, machine: object, path: str) -> None:
+        """Add the edits for the state of a state machine without parts, or of the part with a path."""
+        own = by_former_names(type(machine), attributes(machine)) | {"": machine}
+        kinds = {name: kind_of_value(each) for name, each in own.items()}
+        reader, writer = with_batteries(reader, kinds), with_batteries(writer, kinds)
+        if reader[0].kind in BATTERIES and ("", "") in self._misfits:
+            del self._misfits["", ""]  # The next part has the same key.
+            annotation = self._battery_for(writer[0], reader[0], writer, reader)
+            self._add_line(f"For the part {path or type(machine).__name__}", "", f"{annotation}()")
+        self.compare(reader, writer)
 
     def compare(self, reader: Types, writer: Types, *, inside: bool = False) -> None:
         """Add the edits for the values of one type, and with `inside` for what only Pydantic knows of it."""
-        reader, writer = distinct(reader), distinct(writer)
+        reader, writer = distinct(reader), distinct(_with_current_labels(writer, reader))
         left, seen = [(writer[0], reader[0])], set[tuple[Node, Node]]()
         while left:
             meant, node = left.pop()
@@ -130,7 +165,9 @@ class Remedies:
                 if name in node.required:
                     self._add_line(place, name, f"{name}: {self._with_default(after, reader)}")
             elif not _accepts(after, before := writer[meant.inner[position]], reader, writer):
-                self._add_line(place, name, f"{name}: {self._with_stored(before, after, writer, reader)}")
+                default = default_of_parameter(getattr(self._machine, command, None), name)
+                annotation = self._with_stored(before, after, writer, reader)
+                self._add_line(place, name, f"{name}: {annotation}{default}")
         for name, each in list(zip(meant.names, meant.inner, strict=True))[len(node.names) :]:
             self._notes["The log still has the arguments of a parameter that is gone"] = None
             annotation = _annotation(writer[each], writer).removesuffix(" | None")
@@ -166,13 +203,75 @@ class Remedies:
             if name in node.required or name in node.fresh:
                 self._add_default(label, name, _type_of(name, node, reader), reader)
         for name, own in common.items():
-            before, after = _type_of(name, meant, writer), _type_of(own, node, reader)
-            is_named = self._current(label, own) in self._problem
-            if not _accepts(after, before, reader, writer, surely=is_named):
-                self._add_field(label, own, self._with_stored(before, after, writer, reader))
-            elif (text := changed_default(name, meant, node, writer, reader)) and text in self._problem:
-                self._removed[f"{label}.{name}"] = None
+            self._compare_fields(name, own, meant, node, writer, reader)
         return common
+
+    def _compare_fields(
+        self, name: str, own: str, meant: Node, node: Node, writer: Types, reader: Types
+    ) -> None:
+        """Add the edit for a field that both versions have, under the writer's name and the reader's own."""
+        label = node.label
+        before, after = _type_of(name, meant, writer), _type_of(own, node, reader)
+        current = self._current(label, own)
+        if before.kind in BATTERIES or after.kind in BATTERIES:
+            if (label, current) in self._misfits:
+                self._add_container(label, current, self._battery_for(before, after, writer, reader))
+        elif annotation := self._retyped(label, current, before, after, writer, reader):
+            default = default_of_field(self._classes.get(label, object), current)
+            self._add_field(label, own, annotation + default)
+        elif (text := changed_default(name, meant, node, writer, reader)) and text in self._problem:
+            self._removed[f"{label}.{name}"] = None
+
+    def _retyped(self, label: str, name: str, before: Node, after: Node, writer: Types, reader: Types) -> str:
+        """Return the annotation with which a field reads its stored values, or "" if it has one."""
+        misfits = [*self._misfits.get((label, name), {}).values()]
+        record, key, *_ = misfits[0].place if misfits else (None, "")
+        tree = None if record is None else record.fields[key][1]
+        if tree is not None and after.kind == "any":  # The description omits a type with constraints.
+            reader = Schema(tree.annotation).types
+            after = reader[0]
+        if not _accepts(after, before, reader, writer, surely=bool(misfits) or name in self._problem):
+            return self._with_stored(before, after, writer, reader)
+        if tree is None:
+            return ""
+        if any(map(_is_constrained, misfits)):
+            self._notes["A constraint has to wait until a command has corrected the stored values"] = None
+            return _written(tree, [])
+        if not (_is_vague(before, writer) or _is_vague(after, reader)):
+            return ""  # The cause is inside the type, such as an enum member that is gone.
+        self._notes[_ACCEPT_STORED] = None
+        return _written(tree, misfits)
+
+    def _battery_for(self, before: Node, after: Node, writer: Types, reader: Types) -> str:
+        """Return the annotation that reads what was stored for an attribute that is or was a battery."""
+        if before.kind == after.kind:
+            pairs = [(writer[one], reader[own]) for one, own in zip(before.inner, after.inner, strict=True)]
+            inner = [
+                _annotation(own, reader)
+                if _accepts(own, one, reader, writer, surely=True)
+                else self._with_stored(one, own, writer, reader)
+                for one, own in pairs
+            ]
+            return f"{after.kind}[{', '.join(inner)}]"
+        self._notes[
+            "Each battery is stored in its own way, so an attribute cannot become one or cease to be one. "
+            "Keep the attribute as it was. To replace it, add one with another name, and move the content in "
+            "an `@oarlock.upgrade` method"
+        ] = None
+        if before.kind in ("Counter", "Dict", "List", "Set"):
+            self._notes[
+                "The snapshot does not say whether a battery was a Dict, a Counter, a List or a Set, so "
+                "check the name"
+            ] = None
+        return _annotation(before, writer)
+
+    def _add_container(self, label: str, name: str, annotation: str) -> None:
+        """Add the lines for an attribute whose initial value has to match its annotation."""
+        kind = annotation.partition("[")[0]
+        empty = {"dict": "{}", "list": "[]", **_DEFAULTS}.get(kind, f"{annotation}()")
+        self._add_line(_body_of(label), name, f"{name}: {annotation}")
+        empty = "None" if annotation.endswith(" | None") else empty
+        self._add_line(f"In the __init__ of {label}", name, f"self.{name} = {empty}")
 
     def _compare_enums(self, meant: Node, node: Node) -> None:
         members = dict(zip(meant.names, meant.values, strict=True))
@@ -214,9 +313,7 @@ class Remedies:
 
     def _with_stored(self, before: Node, after: Node, writer: Types, reader: Types) -> str:
         """Return an annotation that accepts the stored values, and the new type too if that is possible."""
-        self._notes["An annotation has to accept the stored values, until a command has converted them"] = (
-            None
-        )
+        self._notes[_ACCEPT_STORED] = None
         stored = _alternatives(before, writer)
         lacking = [each for each in stored if not _accepts(after, each, reader, writer, surely=True)]
         # A union cannot have two alternatives that are stored alike.
@@ -281,6 +378,51 @@ def _unused(enum: Node) -> object:
     """Return a value that no member of an enum has. Members are read by name, so any value will do."""
     highest = max(enum.values, key=lambda each: (len(str(each)), str(each)))
     return highest + 1 if type(highest) is int else f"{highest}_"
+
+
+def _with_current_labels(writer: Types, reader: Types) -> Types:
+    """Give each stored class whose name is gone the name of the new class that resembles it most."""
+    ours, theirs = {each.label for each in reader}, {each.label for each in writer}
+    new = [each for each in reader if each.label not in theirs]
+    found = [*writer]
+    for place, node in enumerate(writer):
+        alike = [(len({*node.names} & {*own.names}), own.label) for own in new if _form(own) == _form(node)]
+        common, label = max(alike, default=(0, ""))
+        if common and node.label and node.label not in ours:
+            found[place] = replace(node, label=label)
+    return found
+
+
+def _is_vague(node: Node, types: Types) -> bool:
+    """Whether a description omits a type, outside of the classes that it names."""
+    if node.kind in _RECORDS:
+        return False
+    return node.kind == "any" or any(_is_vague(types[each], types) for each in node.inner)
+
+
+def _is_constrained(misfit: Misfit) -> bool:
+    """Whether msgspec checks a constraint for a value. Those of a model do not keep it from loading."""
+    metadata = [each for tree in (misfit.tree, *misfit.tree.inner) for each in tree.metadata]
+    return misfit.place.model is None and any(isinstance(each, msgspec.Meta) for each in metadata)
+
+
+def _written(tree: Tree, misfits: Collection[Misfit]) -> str:
+    """Return how a type is written without its constraints, and with the classes of some stored values."""
+    inner = [] if tree.kind is Kind.RECORD else [_written(each, misfits) for each in tree.inner]
+    if tree.kind is Kind.CHOICE:
+        own = " | ".join(inner)
+    elif inner:
+        inner += ["..."] * (tree.kind is Kind.ITEMS and tree.cls is tuple)
+        own = f"{_name_of(tree.cls)}[{', '.join(inner)}]"
+    else:
+        own = _name_of(tree.cls or tree.annotation)
+    return " | ".join([own, *(_name_of(type(each.value)) for each in misfits if each.tree is tree)])
+
+
+def _name_of(annotation: Any) -> str:
+    if annotation is type(None):
+        return "None"
+    return annotation.__name__ if isinstance(annotation, type) else str(annotation).replace("typing.", "")
 
 
 def _type_of(name: str, node: Node, types: Types) -> Node:

@@ -87,13 +87,13 @@ def records_in(tree: Tree, value: Any) -> Iterator[tuple[Tree, Any]]:
         if type(value) in ATOMS or not tree.records:
             continue
         if tree.kind is Kind.CHOICE:
-            left += [(each, value) for each in [_alternative(tree, value)] if each is not None]
+            left += [(each, value) for each in [alternative_of(tree, value)] if each is not None]
         elif _is_plain_root(tree, value):
             left.append((tree.inner[0], value))
         elif tree.kind is Kind.RECORD and type(value) is list:
             left += zip(tree.inner, value[tree.record.own_tag is not None :], strict=False)
         elif tree.kind is Kind.RECORD:
-            own = _tagged_as(tree, value) if isinstance(value, dict) else tree.for_class(type(value))
+            own = tagged_type(tree, value) if isinstance(value, dict) else tree.for_class(type(value))
             yield (own := own or tree), value
             fields = _renamed(own.record.read(value), own.record.current_keys)
             left += [(own.fields[key][1], each) for key, each in fields.items() if key in own.fields]
@@ -127,7 +127,7 @@ class _Renamer:
         if type(value) is msgspec.Raw:  # The `Tagger` has encoded a dictionary whose keys have tags.
             value = decode_plain(value)
         if tree.kind is Kind.CHOICE:
-            alternative = _alternative(tree, value)
+            alternative = alternative_of(tree, value)
             return value if alternative is None else self.visit(alternative, value)
         if tree.kind is Kind.RECORD:
             return self._record(tree, value)
@@ -143,7 +143,7 @@ class _Renamer:
 
     def _record(self, tree: Tree, value: Any) -> Any:
         if isinstance(value, dict):
-            tree, is_tagged = _tagged_as(tree, value) or tree, TAG in value
+            tree, is_tagged = tagged_type(tree, value) or tree, TAG in value
         elif is_model(type(value)):
             value, is_tagged = fields_of(value), False
         else:
@@ -168,7 +168,7 @@ class _Renamer:
         return fields
 
 
-def _tagged_as(tree: Tree, value: dict[Any, Any]) -> Tree | None:
+def tagged_type(tree: Tree, value: dict[Any, Any]) -> Tree | None:
     return named(tree, tag) if isinstance(tag := value.get(TAG), str) else None
 
 
@@ -234,10 +234,10 @@ def _hashable(key: Any) -> Any:
     return ObjectKey(key) if type(key) is dict else key
 
 
-def _alternative(choice: Tree, value: Any) -> Tree | None:
+def alternative_of(choice: Tree, value: Any) -> Tree | None:
     """Return the alternative of a union that a value or its plain data belongs to, or None."""
     if isinstance(value, dict):
-        if (own := _tagged_as(choice, value)) is not None:
+        if (own := tagged_type(choice, value)) is not None:
             return own
         containers = [each for each in choice.inner if each.kind in (Kind.PAIRS, Kind.UNTYPED)]
     elif type(value) in SEQUENCES:

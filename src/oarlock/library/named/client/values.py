@@ -17,6 +17,7 @@ from oarlock.machine.values.codec import was_interrupted
 from oarlock.machine.values.compatibility import Mismatch, Untranslatable
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
+from oarlock.machine.values.misfits import reinterpretation
 from oarlock.machine.values.placement import placed
 from oarlock.machine.values.reader import ENCODED_TAG
 from oarlock.machine.values.rounding import rounding_in
@@ -142,6 +143,8 @@ class Values:
         codec, is_own = self._gate.codec, self._types.has_written(bytes(stored.value), stored.types)
         value = codec.load(raw) if is_own else codec.decode(raw)
         if self._has_floats and (problem := rounding_in(raw, partial(codec.encode, value))):
+            raise Untranslatable(problem)
+        if not is_own and (problem := reinterpretation(self._tree, raw)):
             raise Untranslatable(problem)
         if details is not None:
             may_change = self._tree.has_code and not self._gate.exactness.covers_type

@@ -1,0 +1,86 @@
+"""A Pydantic model does not give a stored value another meaning, unless the application tells it how."""
+
+from dataclasses import make_dataclass
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Annotated, Any
+
+import pytest
+from pydantic import AwareDatetime, BeforeValidator, ConfigDict, Field, create_model, field_validator
+
+import oarlock
+from oarlock.library.named.client.values import Values
+from oarlock.machine.values.codec import Codec
+from oarlock.machine.values.misfits import reinterpretation
+from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.type_tree import tree_of
+
+Colour = Enum("Colour", {"RED": "red"})
+
+
+def model(annotation: Any, **options: Any) -> Any:
+    return create_model("Booking", value=(annotation, ...), **options)
+
+
+def hours(value: Any) -> Any:
+    return timedelta(hours=value) if type(value) is int else value
+
+
+@pytest.mark.parametrize(
+    ("stored", "annotation"),
+    [
+        (2, timedelta),
+        (1.5, timedelta | None),
+        (2, timedelta | str),
+        (2, Annotated[timedelta, Field(gt=timedelta(0))]),
+        (2019, datetime),
+        (2019, AwareDatetime),
+        ("2019", datetime),
+        (0, date),
+        ("007", int),
+        ("+4930", float),
+        ([2], list[timedelta]),
+        ({"2019": 1}, dict[datetime, int]),
+        ({"length": 2}, make_dataclass("Trip", [("length", timedelta)])),
+    ],
+)
+def test_another_meaning_is_found(stored: Any, annotation: Any) -> None:
+    assert "another meaning" in reinterpretation(tree_of(model(annotation)), encode_value({"value": stored}))
+
+
+@pytest.mark.parametrize(
+    ("stored", "cls", "expected"),
+    [
+        (2, model(float), 2.0),
+        (2, model(Decimal), Decimal(2)),
+        (1, model(bool), True),
+        ("7", model(int), 7),
+        ("0.50", model(float), 0.5),
+        ("007", model(int | str), "007"),
+        ("red", model(Colour), Colour.RED),
+        ("2027-01-01T00:00:00Z", model(datetime), datetime(2027, 1, 1, tzinfo=UTC)),
+        (2, model(timedelta | int), 2),
+        (2, model(Annotated[timedelta, BeforeValidator(hours)]), timedelta(hours=2)),
+        ([2], model(list[Annotated[timedelta, BeforeValidator(hours)]]), [timedelta(hours=2)]),
+        (2, model(Annotated[timedelta, BeforeValidator(hours)] | None), timedelta(hours=2)),
+        (
+            2,
+            model(timedelta, __validators__={"hours": field_validator("value", mode="before")(hours)}),
+            timedelta(hours=2),
+        ),
+        (2.0, model(timedelta, __config__=ConfigDict(ser_json_timedelta="float")), timedelta(seconds=2)),
+    ],
+)
+def test_a_conversion_that_keeps_the_meaning_or_is_asked_for_works(
+    stored: Any, cls: Any, expected: Any
+) -> None:
+    codec, encoded = Codec(cls), encode_value({"value": stored})
+    assert (reinterpretation(codec.tree, encoded), codec.load(encoded).value) == ("", expected)
+
+
+def test_a_value_of_a_named_structure_keeps_its_meaning() -> None:
+    old = model(int)
+    stored = Values(old).encode(old(value=2), "bookings")
+    with pytest.raises(oarlock.UsageError, match="another meaning as timedelta"):
+        Values(model(timedelta)).decode(stored, "bookings")
