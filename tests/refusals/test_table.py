@@ -14,6 +14,7 @@ NO_REFUSALS = {
     "entries that a leader keeps in memory for slow followers": "the follower gets a snapshot",
     "entries that a follower buffers until its snapshot is installed": "the leader sends them again",
     "cluster events kept per member": "the oldest event is dropped",
+    "[archive](snapshots.md#the-archive)": "the oldest files are deleted",
     "shortest lease": "a shorter lease is extended",
     "election timeout": "the member does not start",
     "in-flight requests per process to a `shared` member": "further requests wait",
