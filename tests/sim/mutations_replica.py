@@ -406,7 +406,7 @@ RETURN = (
             Mutation(
                 "promoted_at_any_time",
                 "4.2.1: only a learner that has caught up can be promoted",
-                reconfiguration.change,
+                reconfiguration._next_configuration,
                 "_keeps_up(raft, learner)",
                 "True",
             ),
