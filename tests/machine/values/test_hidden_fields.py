@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import make_dataclass
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 import pydantic
@@ -94,6 +94,27 @@ def test_a_removed_field_is_refused_until_it_is_retired(case: str) -> None:
     copied(old, new := shop_of(order_of(New), retired={"Gift.colour": 1}))
     apply(new, call)
     assert len(new.machine.orders) == 2
+
+
+ByCard = create_model("ByCard", kind=(Literal["card"], "card"), details=New)
+ByBank = create_model("ByBank", kind=(Literal["bank"], "bank"), details=Old)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Annotated[ByCard | ByBank, Field(discriminator="kind")], ByBank(details=GIFT)),
+        (list[New] | list[Old], [Old(**GIFT)]),
+        (dict[str, New] | dict[str, Old], {"ann": Old(**GIFT)}),
+    ],
+)
+def test_a_value_of_a_union_is_not_taken_for_another_alternative(annotation: Any, value: Any) -> None:
+    order = create_model("Order", gifts=annotation)
+    old, call = placed(order, gifts=value)
+    changed = create_model("Order", gifts=annotation, note=(str, ""))  # The same shape would not be compared.
+    copied(old, new := shop_of(changed))
+    apply(new, call)
+    assert [each.gifts for each in new.machine.orders] == [value] * 2
 
 
 def test_a_field_that_has_its_default_may_be_removed() -> None:

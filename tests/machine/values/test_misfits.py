@@ -1,11 +1,12 @@
 """A Pydantic model does not give a stored value another meaning, unless the application tells it how."""
 
-from dataclasses import make_dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any
 
+import pydantic
 import pytest
 from pydantic import AwareDatetime, BeforeValidator, ConfigDict, Field, create_model, field_validator
 
@@ -47,6 +48,25 @@ def hours(value: Any) -> Any:
 )
 def test_another_meaning_is_found(stored: Any, annotation: Any) -> None:
     assert "another meaning" in reinterpretation(tree_of(model(annotation)), encode_value({"value": stored}))
+
+
+@pydantic.dataclasses.dataclass(config=ConfigDict(ser_json_timedelta="float"))
+class Trip:
+    length: timedelta
+
+
+@dataclass
+class Stamp:
+    at: datetime
+
+    @pydantic.field_serializer("at")
+    def _as_number(self, at: datetime) -> float:
+        return at.timestamp()
+
+
+@pytest.mark.parametrize(("cls", "stored"), [(Trip, {"length": 90.0}), (Stamp, {"at": 2019.0})])
+def test_a_dataclass_that_writes_times_as_numbers_may_read_them(cls: Any, stored: Any) -> None:
+    assert not reinterpretation(tree_of(model(cls)), encode_value({"value": stored}))
 
 
 @pytest.mark.parametrize(

@@ -172,6 +172,11 @@ def _mismatches(
                 yield Mismatch(Problem.REJECTED, f"no class {name!r:.100} is known")
                 continue
             value, ours, theirs = _without_tag(value, tagged), tagged, tagged_as(name, theirs, writer) or ANY
+        if start and ours.kind == "union":
+            owners = [reader[each] for each in ours.inner if _may_have_written(reader[each], value, reader)]
+            if len(owners) > 1:
+                continue  # Only Pydantic knows which it takes, and a wrong guess would refuse a good value.
+            ours = owners[0] if owners else ours
         yield from _check_value(value, ours, theirs, reader, writer, left)
 
 
@@ -211,6 +216,19 @@ def _check_inside(value: Any, node: Node, meant: Node, reader: Types, writer: Ty
         start = reader[node.inside], writer[meant.inside] if 0 < meant.inside < len(writer) else meant
         found = _mismatches(value, reader, writer, start)
         yield from (each for each in found if each.problem is Problem.DROPPED)
+
+
+def _may_have_written(node: Node, value: Any, types: Types) -> bool:
+    """Whether a plain value has the form, the keys and the discriminator of a union's alternative."""
+    if alternative(value, node, types) is None:
+        return False
+    if node.kind != "record":
+        return True
+    fields = _fields(node, types)
+    return all(
+        key in fields and (fields[key].kind != "literal" or each in fields[key].values)
+        for key, each in ((node.local.aliases.get(key, key), each) for key, each in value.items())
+    )
 
 
 def _check_number(value: Any, ours: Node, meant: Node, reader: Types) -> Iterator[Mismatch]:

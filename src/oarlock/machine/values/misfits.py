@@ -178,11 +178,14 @@ def _converted(tree: Tree) -> frozenset[str]:
 
 
 def _has_converter(cls: Any, name: str) -> bool:
-    if (decorators := getattr(cls, "__pydantic_decorators__", None)) is None:
-        return False
-    config, field = getattr(cls, "model_config", {}), cls.__pydantic_fields__.get(name)
+    config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
     if any(config.get(each) not in (None, "iso8601") for each in _TIME_OPTIONS):
         return True
+    if (decorators := getattr(cls, "__pydantic_decorators__", None)) is None:
+        # Pydantic also heeds its decorators in a plain dataclass.
+        members = (each for base in cls.__mro__ for each in vars(base).values())
+        return any(type(each).__name__ == "PydanticDescriptorProxy" for each in members)
+    field = getattr(cls, "__pydantic_fields__", {}).get(name)
     if getattr(cls, "__pydantic_custom_init__", False) or decorators.model_serializers:
         return True
     of_fields = [*decorators.field_validators.values(), *decorators.validators.values()]

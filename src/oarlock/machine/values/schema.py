@@ -447,6 +447,8 @@ def _has_plain_records(model: Any, name: str) -> bool:
         return False
     inner = [*tree.walk(into_models=False)]
     classes = [each.cls for each in inner if each.kind is Kind.RECORD and not each.is_model]
+    if classes and model.model_config.get("extra") == "allow":  # They inherit that.
+        return False
     metadata = [*field.metadata, *(each for part in inner for each in part.metadata)]
     return not any(map(_is_converting, [*classes, *metadata]))
 
