@@ -23,8 +23,10 @@ from oarlock.runtime.status import Status
 
 DOCS = Path(__file__).parents[2] / "docs"
 TUTORIAL = (DOCS / "start.md").read_text()
+OTHER_SECTIONS = re.compile("## (The etcd server|Take back a mistake)")
+"""The last sections of some guides, whose commands have their own tests."""
 GUIDES = "".join(
-    (DOCS / f"guide/{page}.md").read_text().partition("## The etcd server")[0]
+    OTHER_SECTIONS.split((DOCS / f"guide/{page}.md").read_text())[0]
     for page in ("ready-member", "members", "backup", "recover")
 )
 BLOCK = re.compile(r"^ *```(\w+)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
