@@ -131,7 +131,12 @@ class StoredLog:
     def _names(self, directory: str) -> list[str]:
         """Return the names in a subdirectory and the original names in the archive."""
         # In this order, a file that is being moved is not missed.
-        names = self._files.list_dir(self._data_dir / directory)
+        try:
+            names = self._files.list_dir(self._data_dir / directory)
+        except FileNotFoundError:
+            if directory != "snapshots":  # A quarantine lacks that directory if it was empty.
+                raise
+            names = []
         self._archived = {
             each.original: self._data_dir / ARCHIVE / each.name
             for each in archived_files(self._files, self._data_dir)
