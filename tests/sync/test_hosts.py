@@ -232,6 +232,8 @@ def test_no_wait_outlasts_its_timeout_while_a_command_blocks_the_background_thre
 
 
 EVENTLET = """
+# Its resolver would import httpx2, which eventlet then fails to patch.
+import os; os.environ["EVENTLET_NO_GREENDNS"] = "yes"
 import eventlet; eventlet.monkey_patch()
 import sys
 from oarlock import UsageError
