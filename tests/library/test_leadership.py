@@ -91,16 +91,18 @@ async def test_a_block_ends_with_a_clear_error_when_the_leadership_is_lost(team:
 
     async def lose(error: Exception | None = None) -> None:
         """Hand over in the middle of a block. The block then raises `error`."""
-        async with (await team.leader()).leadership() as leading:
-            seen.append(leading)
-            leading.check()
-            handing_over = asyncio.create_task(hand_over(team))
-            try:
-                await asyncio.Event().wait()
-            finally:
-                await handing_over
-                if error is not None:
-                    raise error
+        try:
+            async with (await team.leader()).leadership() as leading:
+                seen.append(leading)
+                leading.check()
+                handing_over = asyncio.create_task(hand_over(team))
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    if error is not None:
+                        raise error
+        finally:
+            await handing_over  # It waits for the end of the block.
 
     with pytest.raises(oarlock.LeadershipLost, match=r"is no longer the leader of term \d+: "):
         await lose()
