@@ -57,7 +57,11 @@ PLANTED = [
         'if "" in column',
     ),
     Mutation(
-        "attributes_not_walked", "fields count", Checksums._split, "if read else ()", "if not path else ()"
+        "attributes_not_walked",
+        "fields count",
+        Checksums._split,
+        "_of_records(records)",
+        "_of_records([] if path else records)",
     ),
     Mutation(
         "majority_repaired",
