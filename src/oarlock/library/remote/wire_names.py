@@ -30,6 +30,7 @@ _NAMES_BY_MODULE = {
     "oarlock.machine.built_in.sessions": "Refused",
     "oarlock.machine.dispatcher": "Skipped",
     "oarlock.machine.ports": "CaptureFailed UnreadableSnapshot",
+    "oarlock.machine.snapshots.methods": "UnknownField",
     "oarlock.machine.values.results": "UnreadableResult",
     "oarlock.machine.versions": "NewerVersion",
     "oarlock.node.ports": "HaltRequired ReopenRequired",
