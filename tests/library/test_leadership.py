@@ -155,22 +155,22 @@ async def test_a_job_that_ignores_its_cancellation_is_called_again(team: Team) -
     await team.start("a", "b", "c")
     replica = await team.leader()
     tokens: list[int] = []
-    handed_over = asyncio.Event()
+    started = asyncio.Event()
 
     async def stubborn(leading: oarlock.ReplicaLeadership) -> str:
         tokens.append(leading.token)
         if len(tokens) > 1:
             return "done"
-        handing_over = asyncio.create_task(hand_over(team))
+        started.set()
         try:
             await asyncio.Event().wait()
         except asyncio.CancelledError:
-            await handing_over
-        handed_over.set()
-        return "cancelled"
+            return "cancelled"
+        return "woken"
 
     task = asyncio.create_task(replica.leadership().run(stubborn))
-    await handed_over.wait()
+    await started.wait()
+    await hand_over(team)
     await hand_over(team, replica.name)
     assert await task == "done"
     assert tokens[0] < tokens[1]
