@@ -34,11 +34,12 @@ def test_every_name_in_all_exists(name: str) -> None:
 
 
 def test_oarlock_exports_the_objects_of_its_modules() -> None:
-    from oarlock import machine, runtime
+    from oarlock import machine
     from oarlock.library import replica
+    from oarlock.runtime import settings
 
     assert oarlock.Replica is replica.Replica
-    assert oarlock.RuntimeLimits is runtime.RuntimeLimits
+    assert oarlock.RuntimeLimits is settings.RuntimeLimits
     for name in ("StateMachine", "command", "query"):
         assert getattr(oarlock, name) is getattr(machine, name)
     for name in oarlock.__all__:

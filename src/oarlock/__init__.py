@@ -81,7 +81,8 @@ if TYPE_CHECKING:
     from oarlock.machine import StateMachine, after_restore, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
     from oarlock.node.force_new_cluster import RecoveredMember, Survivor, recover
-    from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
+    from oarlock.runtime.settings import RuntimeLimits, SnapshotPolicy
+    from oarlock.runtime.status import Status
     from oarlock.tls import Certificates
 else:
     export_lazily(
@@ -117,7 +118,8 @@ else:
             ".machine": "StateMachine after_restore command machine_version now query upgrade",
             ".monitoring.health": "Health",
             ".node.force_new_cluster": "RecoveredMember Survivor recover",
-            ".runtime": "RuntimeLimits SnapshotPolicy Status",
+            ".runtime.settings": "RuntimeLimits SnapshotPolicy",
+            ".runtime.status": "Status",
             ".tls": "Certificates",
         },
     )

@@ -15,7 +15,7 @@ from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.machine import CaptureFailed, Machine, MachineAdapter, StateMachine, command, encode_call
 from oarlock.raft.types import Change
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.plan import Parameters, Plan

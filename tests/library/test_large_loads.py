@@ -20,7 +20,8 @@ from oarlock.library.named.state.registry import Registry
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine.snapshots import cursor, reader
 from oarlock.ready.member import _ReadyReplica
-from oarlock.runtime import SnapshotPolicy, snapshot_fetcher
+from oarlock.runtime import snapshot_fetcher
+from oarlock.runtime.settings import SnapshotPolicy
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import entry_cache
 

@@ -8,7 +8,7 @@ from oarlock.machine import MachineAdapter, StateMachine
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings
 from oarlock.raft import Config
-from oarlock.runtime import MemberAttributes
+from oarlock.runtime.settings import MemberAttributes
 from oarlock.transport import TcpTransport
 
 NOWHERE = ("http://127.0.0.1:1", "http://127.0.0.1:2")

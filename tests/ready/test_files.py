@@ -17,7 +17,7 @@ from oarlock.library.config_files import ClientFile, Credentials, MemberFile, re
 from oarlock.library.remote.settings import find_endpoints
 from oarlock.ready import files, member
 from oarlock.ready.files import change_endpoints, parse_hosts
-from oarlock.runtime import SnapshotPolicy
+from oarlock.runtime.settings import SnapshotPolicy
 from oarlock.tls.authority import expiry
 
 RENEW = ["replica", "renew", "cluster", "--force"]

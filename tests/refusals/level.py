@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from oarlock.errors import OarlockError
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from tests.polling import comes_true
 
 LARGE = 1 << 19

@@ -14,7 +14,8 @@ import msgspec
 from oarlock.errors import SnapshotUnavailable
 from oarlock.machine import Command
 from oarlock.raft import Config, Configuration, Member, Message, Role
-from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.storage import DiskSnapshots, DiskSpace, DiskStorage, LoopWorker, MemoryFiles
 from oarlock.transport import ChannelNetwork, ChannelTransport
 

@@ -11,9 +11,9 @@ from oarlock.errors import ChangeReason, ChangeRefused, DiskFailure, NotLeader, 
 from oarlock.raft import Configuration, Member, Message, Role
 from oarlock.raft.messages import AppendEntries, ChangeMembership, ChangeMembershipReply, TimeoutNow
 from oarlock.raft.types import Change
-from oarlock.runtime import MemberAttributes, SnapshotPolicy
 from oarlock.runtime.changes import is_made
 from oarlock.runtime.replacement import add_replacement
+from oarlock.runtime.settings import MemberAttributes, SnapshotPolicy
 from oarlock.storage import LoopWorker
 from oarlock.storage.disk import Append
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster, Node

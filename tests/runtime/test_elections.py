@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from tests.runtime.cluster import Cluster, Node
 
 

@@ -22,7 +22,8 @@ from oarlock.errors import (
 from oarlock.machine import Command
 from oarlock.raft import Config, Configuration, HardState, Message
 from oarlock.raft.messages import Propose, ReadIndex, ReadIndexReply
-from oarlock.runtime import Runtime, RuntimeLimits
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.settings import RuntimeLimits
 from oarlock.storage import MemoryStorage
 from oarlock.transport import ChannelNetwork
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster, Journal, Node

@@ -17,8 +17,8 @@ import pytest
 from oarlock.errors import CorruptSnapshot, DiskFailure, OarlockError, OutcomeUnknown, Stopped, UsageError
 from oarlock.machine import CaptureFailed
 from oarlock.raft.messages import SnapshotPermit
-from oarlock.runtime import SnapshotPolicy
 from oarlock.runtime.pacing import throttled, with_rests
+from oarlock.runtime.settings import SnapshotPolicy
 from oarlock.runtime.snapshot_writer import is_due
 from tests.runtime.cluster import (
     DIRECTORY,

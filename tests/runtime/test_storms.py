@@ -27,7 +27,7 @@ from oarlock.errors import (
 from oarlock.raft import Member, Message
 from oarlock.raft.messages import Propose
 from oarlock.raft.types import Change
-from oarlock.runtime import SnapshotPolicy
+from oarlock.runtime.settings import SnapshotPolicy
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster, Node
 from tests.settings import scaled
 

@@ -20,9 +20,9 @@ from msgspec.structs import replace
 from oarlock.client import Client
 from oarlock.errors import DataDirError, DiskFailure, DiskFull, OarlockError, UsageError
 from oarlock.raft import Configuration
-from oarlock.runtime import Runtime, Status
 from oarlock.runtime.cluster_events import EventHistory
-from oarlock.runtime.status import AlarmStatus
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.status import AlarmStatus, Status
 from oarlock.server.identity import initial_configuration
 from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.processes import HOST, PortReservation, http_get

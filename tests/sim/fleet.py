@@ -22,8 +22,8 @@ from oarlock.node.ports import Application, Environment, NodeSettings
 from oarlock.node.self_adding import Callers
 from oarlock.raft import Config, Member
 from oarlock.raft.types import Change
-from oarlock.runtime import Host, MemberAttributes, SnapshotPolicy
 from oarlock.runtime.leaving import leave
+from oarlock.runtime.settings import Host, MemberAttributes, SnapshotPolicy
 from oarlock.runtime.startup import Step
 from oarlock.sim.engine.disk import Disk, DiskWorker
 from oarlock.sim.engine.event_log import EventLog

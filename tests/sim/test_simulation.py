@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation

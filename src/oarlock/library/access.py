@@ -28,7 +28,8 @@ from oarlock.raft import Configuration, NodeId
 from oarlock.raft.types import Change
 
 if TYPE_CHECKING:
-    from oarlock.runtime import Runtime, Status
+    from oarlock.runtime.runtime import Runtime
+    from oarlock.runtime.status import Status
 
 R = TypeVar("R")
 

@@ -16,8 +16,8 @@ from oarlock.library.large_captures import LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, MachineAdapter
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.raft.types import Snapshot
-from oarlock.runtime import Runtime
 from oarlock.runtime.pacing import throttled
+from oarlock.runtime.runtime import Runtime
 from oarlock.storage.files import RealFile, RealFiles
 from oarlock.storage.snapshot_file import BLOCK_BYTES, BlockReader, BlockWriter, read_footer
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from oarlock.runtime import Runtime, Status
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.status import Status
 
 
 def disconnected_peers(status: Status) -> str:

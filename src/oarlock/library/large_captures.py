@@ -32,7 +32,7 @@ from oarlock.machine.ports import DeferredCapture
 from oarlock.machine.snapshots.census import Stepwise, finish
 from oarlock.machine.snapshots.large_states import has_own_methods
 from oarlock.machine.snapshots.state_sums import Checkable, KnownSums, StateSums
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 T = TypeVar("T")
 _log = logging.getLogger("oarlock.library")

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from oarlock.errors import IncompatibleCode, Stopped
 from oarlock.machine import StateMachine
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 NEEDS_CLASS = (
     "this cluster has a state machine, but this member was started without one: give it the same class as "

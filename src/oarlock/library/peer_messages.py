@@ -10,7 +10,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS
 from oarlock.raft import NodeId
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 
 def subscribe(runtime: Runtime, kinds: Any, receive: Callable[[NodeId, Any], object]) -> None:

@@ -34,18 +34,20 @@ from oarlock.machine.byte_commands import is_machine, stand_in
 from oarlock.monitoring.health import Health
 from oarlock.raft import Config
 from oarlock.raft.types import NOBODY
-from oarlock.runtime import (
+from oarlock.runtime.leaving import leave
+from oarlock.runtime.settings import (
+    CLOCK_INTERVAL,
     COMMIT_DELAY,
     EARLY_BYTES_MAX,
+    ELECTION_TIMEOUT,
+    PAUSE_TOLERANCE,
     SPARE_INTERVAL,
     UNWATCHED_INTERVAL,
     MemberAttributes,
     RuntimeLimits,
     SnapshotPolicy,
-    Status,
 )
-from oarlock.runtime.leaving import leave
-from oarlock.runtime.settings import CLOCK_INTERVAL, ELECTION_TIMEOUT, PAUSE_TOLERANCE
+from oarlock.runtime.status import Status
 from oarlock.tls import Certificates
 from oarlock.tls.secret import SecretArgument, Secrets
 from oarlock.transport import parse_peer_url

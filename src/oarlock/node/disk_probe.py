@@ -8,7 +8,8 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from oarlock.node.background_files import to_completion
-from oarlock.runtime import Host, Runtime
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.settings import Host
 from oarlock.storage.datadir import PROBE_FILE
 from oarlock.storage.files import File, Files
 

@@ -22,7 +22,7 @@ from oarlock.node.history import CONFLICT_SECONDS, HistoryTracker
 from oarlock.node.ports import Environment
 from oarlock.node.rules import HistoryRelation, are_rivals
 from oarlock.raft import NOBODY, Member, NodeId
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.storage.datadir import read_file, write_file
 from oarlock.storage.files import Files
 from oarlock.transport.joining import exchange_handshake

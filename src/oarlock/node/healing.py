@@ -23,9 +23,9 @@ from oarlock.node.locator import Locator
 from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.raft.membership import MEMBERS_MAX, REMOVED_MAX
 from oarlock.raft.types import Change, Eviction
-from oarlock.runtime import Runtime
 from oarlock.runtime.addresses import displaced_by
 from oarlock.runtime.replacement import is_lost_voter, predecessors
+from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
 from oarlock.wire.handshake import Presence
 

@@ -42,9 +42,10 @@ from oarlock.node.self_adding import VOTER, SelfPromotion, VoterFile, has_added_
 from oarlock.node.suspect_data import PEERS, stored_peers
 from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.raft.types import Change
-from oarlock.runtime import LogStorage, Runtime, SnapshotStorage
 from oarlock.runtime.addresses import settle
+from oarlock.runtime.ports import LogStorage, SnapshotStorage
 from oarlock.runtime.replacement import is_lost_voter
+from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
 from oarlock.storage import (
     DataDir,

@@ -26,9 +26,9 @@ from oarlock.node.survey import canonical, is_valid, resolve, survey
 from oarlock.raft import Member, NodeId
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.raft.types import Change
-from oarlock.runtime import Runtime
 from oarlock.runtime.addresses import displaced_by
 from oarlock.runtime.replacement import is_lost_voter
+from oarlock.runtime.runtime import Runtime
 from oarlock.wire.handshake import HelloRejected, Presence, RejectionCode
 
 _log = logging.getLogger("oarlock.node")

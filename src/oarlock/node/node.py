@@ -51,8 +51,8 @@ from oarlock.node.suspect_data import (
 )
 from oarlock.node.waiting import WARN_SECONDS, WaitingLog
 from oarlock.raft import Configuration, Member, NodeId
-from oarlock.runtime import Runtime
 from oarlock.runtime.cluster_events import EventHistory
+from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
 from oarlock.runtime.status import QuarantineStatus, Status, status_without_core
 from oarlock.storage import DataDir, Incarnations

@@ -17,7 +17,9 @@ from oarlock.host.lookups import AddressInfo, look_up
 from oarlock.machine import Machine
 from oarlock.node.self_adding import VOTERS_DEFAULT, Callers
 from oarlock.raft import Config, Configuration, Member, NodeId
-from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy, Transport
+from oarlock.runtime.ports import Transport
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.storage import DataDir, Files, RealFiles
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.joining import Ask

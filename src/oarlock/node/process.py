@@ -15,7 +15,7 @@ from oarlock.host.descriptors import raise_limit
 from oarlock.host.logs import EXIT_SECONDS, configure_logging
 from oarlock.host.malloc_tuning import keep_freed_memory
 from oarlock.host.supervisor import Supervisor
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 GC_THRESHOLDS = (50_000, 25, 100)
 """Requests form no reference cycles, so the collector rarely has to run. See also `oarlock.host.garbage`."""

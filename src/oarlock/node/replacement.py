@@ -21,8 +21,8 @@ from oarlock.node import rules, self_adding
 from oarlock.node.rules import JoinVerdict, Seat
 from oarlock.node.self_adding import Callers, has_added_itself
 from oarlock.raft.types import Change, Configuration, Member
-from oarlock.runtime import Runtime
 from oarlock.runtime.replacement import add_replacement, predecessors
+from oarlock.runtime.runtime import Runtime
 from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, SecretsDiffer, member_for
 from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, RejectionCode
 

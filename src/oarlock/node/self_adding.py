@@ -24,7 +24,7 @@ from oarlock.errors import DataLost, RequestError, Stopped
 from oarlock.host.addresses import is_loopback, parse_peer_url
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.raft.types import Change, Configuration, NodeId
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.storage.datadir import read_file
 from oarlock.storage.files import Files
 from oarlock.wire.handshake import Join

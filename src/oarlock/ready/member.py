@@ -30,8 +30,9 @@ from oarlock.ready.files import is_ip
 from oarlock.ready.metrics import state_metrics
 from oarlock.ready.own_file import OwnFile
 from oarlock.ready.upkeep import Upkeep
-from oarlock.runtime import Runtime, SnapshotPolicy, Status
-from oarlock.runtime.settings import ELECTION_TIMEOUT
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.settings import ELECTION_TIMEOUT, SnapshotPolicy
+from oarlock.runtime.status import Status
 from oarlock.tls import Certificates
 
 _log = logging.getLogger("oarlock.library")

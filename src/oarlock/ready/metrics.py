@@ -15,7 +15,7 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.machine.clock import QueryClock
 from oarlock.monitoring.metrics import gauge
 from oarlock.ready.usage import fullest_budgets
-from oarlock.runtime import Status
+from oarlock.runtime.status import Status
 
 SERIES_MAX = 1000
 """Limit on the queues, budgets and lock holders in one scrape, which runs on the member's event loop."""

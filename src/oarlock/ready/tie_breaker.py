@@ -10,7 +10,7 @@ from oarlock.library.member.local import LocalAccess
 from oarlock.library.replica import Replica
 from oarlock.node.process import run_process, supervise
 from oarlock.ready.member import instantiate, load_machine
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 _log = logging.getLogger("oarlock.library")
 

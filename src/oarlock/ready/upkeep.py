@@ -22,7 +22,7 @@ from oarlock.ready.own_file import OwnFile
 from oarlock.ready.peers import is_stranded, peer_changes, update_peers
 from oarlock.ready.tokens import Tokens
 from oarlock.ready.usage import UsageMeter
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import ReadyStatus, Status
 
 _log = logging.getLogger("oarlock.library")

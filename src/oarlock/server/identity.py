@@ -10,7 +10,7 @@ import logging
 
 from oarlock.node.ports import Bootstrap
 from oarlock.raft import Configuration, Member
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.server import api
 from oarlock.server.settings import Settings
 

@@ -23,8 +23,8 @@ from oarlock.monitoring.metrics import (
 )
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Server, StatusCode
-from oarlock.runtime import Runtime
 from oarlock.runtime.metrics import Histogram
+from oarlock.runtime.runtime import Runtime
 from oarlock.server.api import ETCD_VERSION, WatchHub
 from oarlock.server.operation_counters import InstrumentedStore
 

@@ -30,20 +30,20 @@ from oarlock.raft import Config, Member
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Limits as GrpcLimits
 from oarlock.rpc.grpc import Server as GrpcServer
-from oarlock.runtime import (
+from oarlock.runtime.metrics import Histogram
+from oarlock.runtime.pauses import watch_pauses
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.settings import (
     COMMIT_DELAY,
     EARLY_BYTES_MAX,
+    SERVER_CLOCK_INTERVAL,
     SPARE_INTERVAL,
     UNWATCHED_INTERVAL,
     Host,
     MemberAttributes,
-    Runtime,
     RuntimeLimits,
     SnapshotPolicy,
 )
-from oarlock.runtime.metrics import Histogram
-from oarlock.runtime.pauses import watch_pauses
-from oarlock.runtime.settings import SERVER_CLOCK_INTERVAL
 from oarlock.runtime.status import AlarmStatus
 from oarlock.server import api, certificates
 from oarlock.server.addresses import check_free, listen, resolve

@@ -24,7 +24,8 @@ from oarlock.library.members import MemberInfo
 from oarlock.library.replica import M
 from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.monitoring.health import Health
-from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
+from oarlock.runtime.settings import RuntimeLimits, SnapshotPolicy
+from oarlock.runtime.status import Status
 from oarlock.sync.background import wait, waits
 from oarlock.sync.changes import AppliedCommands, ClusterChanges
 from oarlock.sync.handle import ClusterHandle

@@ -18,7 +18,7 @@ from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
 from oarlock.machine.values.calls import decode_call
 from oarlock.raft import NodeId
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 _ROUND_SECONDS = 0.5
 """How long a silent member delays a call, and the interval at which it is asked again."""

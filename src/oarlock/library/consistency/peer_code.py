@@ -19,9 +19,9 @@ from oarlock.machine.values.compatibility import SILENT, ClassSchema, Problem, c
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.state_names import with_names_of
 from oarlock.raft import NodeId
-from oarlock.runtime import Runtime
 from oarlock.runtime.divergence import agreed_value
 from oarlock.runtime.leader_changes import member_name
+from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
 
 _TICK_SECONDS = 0.1

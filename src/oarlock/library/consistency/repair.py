@@ -24,8 +24,8 @@ from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
-from oarlock.runtime import Runtime
 from oarlock.runtime.leader_changes import member_name
+from oarlock.runtime.runtime import Runtime
 
 _log = logging.getLogger("oarlock.library")
 

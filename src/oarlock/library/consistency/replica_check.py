@@ -60,10 +60,10 @@ from oarlock.machine.snapshots.state_sums import (
     paths_of,
 )
 from oarlock.raft import NodeId
-from oarlock.runtime import Runtime
 from oarlock.runtime.divergence import Verdict
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.pacing import throttled
+from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import Difference
 
 _log = logging.getLogger("oarlock.library")

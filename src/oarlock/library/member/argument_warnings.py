@@ -9,7 +9,7 @@ from oarlock.host.addresses import Address, is_loopback
 from oarlock.host.lookups import look_up
 from oarlock.library.identity import BootstrapArguments
 from oarlock.raft import Configuration
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 _log = logging.getLogger("oarlock.library")
 

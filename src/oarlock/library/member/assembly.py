@@ -35,9 +35,11 @@ from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.node.self_adding import Callers
 from oarlock.raft import Config, Member
-from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy, Status
 from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.replacement import is_lost_voter
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime.status import Status
 from oarlock.storage import DataDir
 from oarlock.storage.archive import Archive
 from oarlock.tls import Certificates, client_context, server_context

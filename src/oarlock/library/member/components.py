@@ -19,8 +19,8 @@ from oarlock.library.member.listener import RemoteService
 from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.security import ServeSettings
 from oarlock.machine import MachineAdapter
-from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
+from oarlock.runtime.runtime import Runtime
 
 
 class Components:

@@ -30,7 +30,7 @@ from oarlock.machine import MachineAdapter
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.values.calls import Call
 from oarlock.raft import NodeId
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 _log = logging.getLogger("oarlock.library")
 

@@ -21,9 +21,9 @@ from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, NotEnabled,
 from oarlock.machine.levels import LEVEL, RELEASES, Since
 from oarlock.machine.versions import SWITCH, encode_switch
 from oarlock.raft.quorum import agreed
-from oarlock.runtime import Runtime
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.rollout import Rollout
+from oarlock.runtime.runtime import Runtime
 
 _log = logging.getLogger("oarlock.library")
 

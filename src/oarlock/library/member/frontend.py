@@ -26,9 +26,9 @@ from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, decode_call
 from oarlock.machine.values.reader import ENCODED_TAG
-from oarlock.runtime import Runtime
 from oarlock.runtime.proposals import settle
 from oarlock.runtime.rollout import Rollout
+from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
 
 _SWITCH_SECONDS = 2.0

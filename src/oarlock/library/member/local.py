@@ -47,8 +47,9 @@ from oarlock.machine.values.calls import decode_call
 from oarlock.node.source import SOURCE, read_source
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change
-from oarlock.runtime import Runtime, Status
+from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
+from oarlock.runtime.status import Status
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import unusable
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from oarlock.errors import OarlockError, UsageError
 from oarlock.monitoring.health import Health, disk_problem, health_because, problem_of, stopped
 from oarlock.node.node import Node
-from oarlock.runtime import Status
+from oarlock.runtime.status import Status
 from oarlock.tls import Certificates, server_context
 from oarlock.transport import Address, parse_peer_url
 from oarlock.transport.tcp import listen_problem

@@ -30,8 +30,8 @@ from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.machine.built_in.sessions import KEEP_ALIVE
 from oarlock.machine.values.calls import Call
-from oarlock.runtime import Runtime
 from oarlock.runtime.proposals import OnDone
+from oarlock.runtime.runtime import Runtime
 
 _ACQUIRE = f"{LOCKS}acquire"
 _NO_TOKEN = msgspec.msgpack.encode(None)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 
 from oarlock.raft import NodeId
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 SILENCE_SECONDS = 3.0
 """A member that is connected but silent for this long is unreachable, such as a suspended process."""

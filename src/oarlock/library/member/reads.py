@@ -23,8 +23,8 @@ from oarlock.library.methods import Methods
 from oarlock.library.remote.messages import ROLLED_BACK
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.machine.clock import QueryClock
-from oarlock.runtime import Runtime
 from oarlock.runtime.reads import OnReady
+from oarlock.runtime.runtime import Runtime
 
 T = TypeVar("T")
 

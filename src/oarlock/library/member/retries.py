@@ -14,7 +14,7 @@ from oarlock.errors import RequestTimeout, Stopped
 from oarlock.machine import MachineAdapter
 from oarlock.machine.values.calls import Call
 from oarlock.raft import Term
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 
 class Retries:

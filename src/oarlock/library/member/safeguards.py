@@ -24,8 +24,8 @@ from oarlock.library.member.admin_requests import serve_requests
 from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
 from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
 from oarlock.raft import NodeId
-from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
+from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import MachineStatus
 
 _log = logging.getLogger("oarlock.library")

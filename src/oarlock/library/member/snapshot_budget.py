@@ -17,7 +17,7 @@ from oarlock.library.in_thread import in_thread
 from oarlock.machine import MachineAdapter
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine
 from oarlock.machine.values.graph import attributes
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 
 SAVED_BYTES_MAX = 1 << 20
 """How much of the budget can be saved up. A member starts with that much."""

@@ -15,8 +15,8 @@ from oarlock.raft import NodeId, Role
 from oarlock.raft.leader_state import leading_of, responsive
 from oarlock.raft.progress import ProgressState
 from oarlock.raft.types import NOBODY
-from oarlock.runtime import Runtime
 from oarlock.runtime.leader_changes import member_name
+from oarlock.runtime.runtime import Runtime
 
 _log = logging.getLogger("oarlock.library")
 

@@ -28,7 +28,7 @@ from oarlock.raft import Role
 from oarlock.runtime.leader_jobs import enter_job, leave_job
 
 if TYPE_CHECKING:
-    from oarlock.runtime import Runtime
+    from oarlock.runtime.runtime import Runtime
 
 R = TypeVar("R")
 

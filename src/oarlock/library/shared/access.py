@@ -35,8 +35,7 @@ from oarlock.machine.levels import OLDEST_PEER_LEVEL
 from oarlock.machine.recent_commands import CommandRecord
 from oarlock.machine.values.compatibility import ClassSchema
 from oarlock.raft import Configuration
-from oarlock.runtime import Status
-from oarlock.runtime.status import ended
+from oarlock.runtime.status import Status, ended
 
 _log = logging.getLogger("oarlock.library")
 

@@ -14,7 +14,8 @@ from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import Result
 from oarlock.library.type_reference import Program, TypeReference
-from oarlock.runtime import RuntimeLimits, Status
+from oarlock.runtime.settings import RuntimeLimits
+from oarlock.runtime.status import Status
 from oarlock.tls.secret import Secrets
 
 _ARGUMENTS = {

@@ -1,6 +1,6 @@
 """The interface that the etcd services need from a member's replica.
 
-`oarlock.runtime.Runtime` implements it.
+`oarlock.runtime.runtime.Runtime` implements it.
 """
 
 from __future__ import annotations

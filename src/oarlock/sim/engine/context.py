@@ -9,8 +9,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from oarlock.machine import Command, Machine
 from oarlock.raft import Config, NodeId
 from oarlock.raft.trace import Event
-from oarlock.runtime import COMMIT_DELAY, EARLY_BYTES_MAX, SPARE_INTERVAL, UNWATCHED_INTERVAL, SnapshotPolicy
-from oarlock.runtime.settings import CLOCK_INTERVAL
+from oarlock.runtime.settings import (
+    CLOCK_INTERVAL,
+    COMMIT_DELAY,
+    EARLY_BYTES_MAX,
+    SPARE_INTERVAL,
+    UNWATCHED_INTERVAL,
+    SnapshotPolicy,
+)
 from oarlock.sim.engine.network import Network
 from oarlock.sim.engine.world import World
 from oarlock.sim.plan import Parameters

@@ -31,7 +31,8 @@ from oarlock.node.rules import LossCause, State
 from oarlock.node.self_adding import Callers
 from oarlock.node.suspect_data import SuspectDataError
 from oarlock.raft import Configuration, Member, NodeId
-from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits
 from oarlock.runtime.status import Status
 from oarlock.sim.engine.context import CLUSTER_ID, SimContext
 from oarlock.sim.engine.disk import BitFlip, Disk, DiskWorker

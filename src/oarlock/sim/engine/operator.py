@@ -27,9 +27,9 @@ from oarlock.errors import OarlockError
 from oarlock.node.self_adding import has_added_itself
 from oarlock.raft import Configuration, Member, NodeId
 from oarlock.raft.types import NOBODY, Change
-from oarlock.runtime import Runtime
 from oarlock.runtime.leaving import leave
 from oarlock.runtime.replacement import replaced_voters
+from oarlock.runtime.runtime import Runtime
 from oarlock.sim.plan import LEADER, Fault
 
 if TYPE_CHECKING:

@@ -30,8 +30,8 @@ from oarlock.machine import (
 from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.declare import kind_of
 from oarlock.machine.versions import SWITCH, NewerVersion
-from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
+from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.loop import ProcessLoop

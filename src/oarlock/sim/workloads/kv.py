@@ -29,7 +29,7 @@ import msgspec
 from oarlock.linearizability import KV
 from oarlock.machine import Machine
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.server.kv import DeleteResult, PutResult, Store, TxnResult
 from oarlock.server.kv.commands import DELETE_RANGE, PUT, TXN
 from oarlock.sim.checks.history import HistoryVerdict, Recorder, judge_history

@@ -16,7 +16,7 @@ from oarlock.library.member.features import Restored
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Capture, Command, MachineAdapter
 from oarlock.node.source import SOURCE, read_source
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.machines import AdapterWrapper
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import SimMember

@@ -18,8 +18,8 @@ from oarlock.library.member.frontend import Frontend
 from oarlock.machine import Machine, MachineAdapter, StateMachine, command, encode_call
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.snapshots.census import Slicing
-from oarlock.runtime import Runtime
 from oarlock.runtime.divergence import agreed_value
+from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember

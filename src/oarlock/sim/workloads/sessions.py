@@ -30,7 +30,7 @@ import msgspec
 from oarlock.errors import CommandFailed, UsageError
 from oarlock.linearizability import REGISTER
 from oarlock.machine import Machine, MachineAdapter, run_query
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import (
     Call,
     HistoryVerdict,

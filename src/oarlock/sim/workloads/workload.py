@@ -25,7 +25,7 @@ from oarlock.errors import OarlockError, OutcomeUnknown
 from oarlock.machine import Machine
 from oarlock.machine.built_in.sessions import CLOSE
 from oarlock.machine.values import calls
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import Call, HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember

@@ -13,7 +13,7 @@ from oarlock.node import rules
 from oarlock.node.ports import HaltRequired, ReopenRequired
 from oarlock.node.rules import LossCause, RecoveryAction
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.server.api.background.corruption_handler import CorruptionHandler
 from oarlock.server.api.background.store_check import StoreCheck
 from oarlock.server.kv import Store

@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.server.api.background.corruption_check import CorruptionCheck
 from oarlock.server.api.background.quota import Quota
 from oarlock.server.api.unlogged_renewals import UnloggedRenewals

@@ -35,7 +35,7 @@ import msgspec
 
 from oarlock.machine import Machine
 from oarlock.raft import Role
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.server.kv import Store
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.checks.machines import unequal

@@ -25,7 +25,7 @@ from oarlock.machine import Machine
 from oarlock.node.restore import TERM
 from oarlock.node.source import write_source
 from oarlock.raft.types import Snapshot
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.sim.accidents import Accidents, _configuration
 from oarlock.sim.checks.history import Recorder
 from oarlock.sim.checks.machines import unequal

@@ -19,7 +19,7 @@ from oarlock.library.remote.interface import Interface
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.machine.built_in.cleanup import STEP
-from oarlock.runtime import Runtime
+from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.checks.machines import unequal
 from oarlock.sim.engine.cluster import Cluster
