@@ -24,6 +24,7 @@ from oarlock.library.member import safeguards
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
+from tests.crash_images import copy_running
 from tests.deployments import banks
 from tests.deployments.banks import Accounts, Bank
 from tests.polling import PATIENCE, eventually, until
@@ -58,8 +59,7 @@ def member(tmp_path: Path, url: str) -> Make:
 async def crash_image(replica: oarlock.Replica[Any], directory: Path) -> None:
     """Copy the directory `a` to `crashed`, as SIGKILL would leave it."""
     await (await replica.session()).close()  # the log now says that earlier entries are committed
-    # The member is running, and may rename a temporary file at any moment.
-    shutil.copytree(directory / "a", directory / "crashed", ignore=shutil.ignore_patterns("*.tmp"))
+    copy_running(directory / "a", directory / "crashed")
 
 
 class Quiet(Accounts):

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.crash_images import copy_running
 from tests.library.stores import Store, StoreWithClock, StoreWithFee, StoreWithMore, StoreWithPrices
 from tests.older_release import RELEASE, environment_of
 from tests.polling import PATIENCE, insist
@@ -249,9 +250,9 @@ def test_a_stopped_member_that_has_lost_commands_gives_no_backup(
 ) -> None:
     with member(Store()) as replica:
         fill(replica, 1, keys=1)
-        shutil.copytree(data / "snapshots", tmp_path / "snapshots")
+        copy_running(data / "snapshots", tmp_path / "snapshots")
         replica.submit(Store.wipe, "long" * 2000)
-        shutil.copytree(data / "wal", tmp_path / "wal")
+        copy_running(data / "wal", tmp_path / "wal")
     for name in ("snapshots", "wal"):  # These are the files that a crash would have left.
         shutil.rmtree(data / name)
         shutil.move(tmp_path / name, data)
