@@ -390,6 +390,14 @@ class TestWrongUse:
         assert complaint in str(error.value)
         assert "\n" not in str(error.value)
 
+    @pytest.mark.parametrize(("options", "seconds"), [({}, 0.02), ({"request_timeout": 0.03}, 0.03)])
+    async def test_the_timeout_of_the_limits_applies_unless_another_is_given(self, team, options, seconds):
+        limits = oarlock.RuntimeLimits(request_timeout=0.02)
+        place = {"name": "a", "data_dir": None, "initial_cluster": team.peers}
+        async with oarlock.Replica(Counter(), **place, limits=limits, **options) as alone:
+            with pytest.raises(oarlock.RequestTimeout, match=f" {seconds} s"):
+                await alone.submit(Counter.add, 1)
+
     async def test_a_port_in_use_is_named_and_the_data_directory_is_released(self, team: Team) -> None:
         taken = await asyncio.start_server(lambda *_: None, "127.0.0.1", 0)
         port = taken.sockets[0].getsockname()[1]

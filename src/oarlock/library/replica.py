@@ -85,6 +85,14 @@ class Replica(ClusterHandle[M]):
         data_dir: The directory for this member's data, created if it does not exist. None keeps everything in
             memory: after a restart, the member rejoins under a new ID, provided that a majority has kept
             running. A restart of all members loses the state, and fencing tokens then start over.
+        shared: Whether all processes of this machine that use this `data_dir`, such as the workers of a web
+            server, share one member. With ``shared=True``, the member runs in a separate process, which is
+            started and restarted automatically: see `oarlock.library.shared`.
+        listen: The URL to listen on for peer traffic. The default is this member's peer URL.
+        monitor: Where to serve the pages for `oarlock doctor`, `oarlock lab`, Prometheus and probes: a port
+            on 127.0.0.1, or a URL such as ``http://0.0.0.0:7101``. Anyone who can connect can read the
+            monitoring pages. By default, the monitoring pages are not served.
+
         initial_cluster: The names and peer URLs of the initial members, including this one, as a mapping or
             as ``a=http://host:port,b=…``.
         join: The peer URLs of one or several members of a cluster, to join it. With `add_self`, an initial
@@ -99,47 +107,45 @@ class Replica(ClusterHandle[M]):
             An initial member without data instead waits two seconds, in case its cluster calls it back.
         max_voters: Only with `add_self`: this member stays a learner while the cluster has this many voters.
             With 0, it never votes. The default is `bootstrap_expect`, or else 5.
-        listen: The URL to listen on for peer traffic. The default is this member's peer URL.
+        cluster_token: A name that distinguishes clusters whose members have the same names. It is no secret.
+
         secret: A string that all members share, from ``openssl rand -hex 32``. It authenticates and encrypts
             all traffic between them, also at http URLs, but does not protect `serve` or `monitor`. To rotate
             it, pass a list: this member proves that it has the first secret, and accepts any of them.
         tls: The certificates for https URLs, instead of a `secret`. With a `trusted_ca_file`, the members
             verify each other. With neither, anyone who can connect to the port can pose as a member.
-        cluster_token: A name that distinguishes clusters whose members have the same names. It is no secret.
+
         election_timeout: Seconds without a leader before a member starts an election. The election timeout
             should be at least ten times the network round trip plus the fsync latency. By default, it is
             half a second, plus up to six seconds for a leader whose process is only busy or suspended.
         heartbeat_interval: Seconds between a leader's heartbeats, at most a fifth of the election timeout.
-        request_timeout: The timeout in seconds for each request. Use `within` to override the timeout for
-            individual requests.
         priority: The preference for this member as leader. A leader transfers leadership to an up-to-date
             member with a higher priority. None keeps the stored priority, which is 0 for a new member.
         tie_breaker: Whether this member only helps to form a majority. It votes and stores the state like any
             other, but whenever it is elected, it transfers the leadership as soon as another voter can lead.
+
+        request_timeout: The timeout in seconds for each request. The default is that of `limits`, which is 5
+            unless you change it. Use `within` to override the timeout for individual requests.
+        limits: How many requests may wait at this member. At the limit, new requests fail with `Busy` and can
+            be retried later.
         lease_reads: Let the leader answer queries without contacting a majority each time (section 6.4.1 of
             the Raft dissertation). The correctness of lease reads depends on bounded clock drift: no member's
             clock may run more than 10 % faster or slower than another. All members need the same
             `lease_reads` and the same election timeout.
+
         snapshots: When to write a snapshot, and how much of the log to keep. The snapshot policy only applies
             to state machines that have snapshots: derived ones, or those of `snapshot` and `restore`.
-        limits: How many requests may wait at this member. At the limit, new requests fail with `Busy` and can
-            be retried later.
-        monitor: Where to serve the pages for `oarlock doctor`, `oarlock lab`, Prometheus and probes: a port
-            on 127.0.0.1, or a URL such as ``http://0.0.0.0:7101``. Anyone who can connect can read the
-            monitoring pages. By default, the monitoring pages are not served.
-        unsafe_skip_bootstrap_check: Participate immediately with an empty `data_dir`. Normally, an initial
-            member first waits until enough peers have confirmed that it never had data. A cluster of three
-            needs both peers to confirm, and a cluster of five needs three of the four peers. If this check is
-            skipped for a member that did have data, acknowledged commands may be lost.
         auto_upgrade: Whether the cluster switches to a new `version` of the state machine as soon as all
             members have it. If any member sets ``auto_upgrade=False``, the version only changes when you call
             `upgrade`. Until that call, you can still roll back.
         auto_replace: Whether a member whose data is lost, damaged or stale quarantines that data and requests
             a new ID. With ``auto_replace=False``, `start` waits until an operator runs
             `oarlock member replace`.
-        shared: Whether all processes of this machine that use this `data_dir`, such as the workers of a web
-            server, share one member. With ``shared=True``, the member runs in a separate process, which is
-            started and restarted automatically: see `oarlock.library.shared`.
+        unsafe_skip_bootstrap_check: Participate immediately with an empty `data_dir`. Normally, an initial
+            member first waits until enough peers have confirmed that it never had data. A cluster of three
+            needs both peers to confirm, and a cluster of five needs three of the four peers. If this check is
+            skipped for a member that did have data, acknowledged commands may be lost.
+
         serve: The URL on which to accept remote clients (`oarlock.connect`), such as
             ``https://0.0.0.0:7101``. On any address other than loopback, the URL must be https, and clients
             must authenticate with a token (`token_file`) or a certificate (`serve_tls`).
@@ -149,6 +155,7 @@ class Replica(ClusterHandle[M]):
         serve_tls: The certificates for `serve`; with a `trusted_ca_file`, clients need a certificate.
             `serve_tls` defaults to `tls`. With that default, a `token_file` makes client certificates
             optional.
+
         token, unsafe_skip_founding_check: Older names of `cluster_token` and `unsafe_skip_bootstrap_check`.
 
     Raises:
@@ -172,7 +179,7 @@ class Replica(ClusterHandle[M]):
         token: str = "oarlock",
         election_timeout: float | None = None,
         heartbeat_interval: float = 0.05,
-        request_timeout: float = 5.0,
+        request_timeout: float | None = None,
         priority: int | None = None,
         tie_breaker: bool = False,
         lease_reads: bool = False,
@@ -193,6 +200,9 @@ class Replica(ClusterHandle[M]):
         max_voters: int | None = None,
         bootstrap_expect: int | None = None,
     ) -> None:
+        limits = limits or RuntimeLimits()
+        if request_timeout is None:
+            request_timeout = limits.request_timeout
         if not request_timeout > 0:
             raise UsageError(f"request_timeout must be a positive number of seconds, not {request_timeout}")
         if tie_breaker and priority:
@@ -232,7 +242,7 @@ class Replica(ClusterHandle[M]):
             ),
             tie_breaker=tie_breaker,
             policy=snapshots,
-            limits=msgspec.structs.replace(limits or RuntimeLimits(), request_timeout=request_timeout),
+            limits=msgspec.structs.replace(limits, request_timeout=request_timeout),
             skip_founding_check=unsafe_skip_bootstrap_check or unsafe_skip_founding_check,
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,

@@ -69,7 +69,7 @@ class Replica(ClusterHandle[M]):
         token: str = "oarlock",
         election_timeout: float | None = None,
         heartbeat_interval: float = 0.05,
-        request_timeout: float = 5.0,
+        request_timeout: float | None = None,
         priority: int | None = None,
         tie_breaker: bool = False,
         lease_reads: bool = False,
