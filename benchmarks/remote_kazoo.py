@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+from harness.report import print_table, ratio_of_rounds, rounded
 from remote_members import members
 
 from oarlock.server.processes import HOST, PortReservation
@@ -27,6 +28,7 @@ CLASS_PATH = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-nop.jar"
 PROGRAMS = {
     ("lock", "oarlock"): """
 from oarlock.sync import connect
+from harness.report import print_table, ratio_of_rounds, rounded
 from remote_members import Bench
 client = connect(Bench, endpoints)
 def step():
@@ -44,6 +46,7 @@ def step():
 """,
     ("queue", "oarlock"): """
 from oarlock.sync import connect
+from harness.report import print_table, ratio_of_rounds, rounded
 from remote_members import Bench, Queue
 client = connect(Bench, endpoints)
 queue = client.part(client.machine.items)
@@ -127,6 +130,7 @@ def main() -> None:
     parser.add_argument("--loads", nargs="+", default=["lock", "queue"], choices=["lock", "queue"])
     parser.add_argument("--directory", help="for the data of both clusters")
     options = parser.parse_args()
+    rows = []
     with (
         tempfile.TemporaryDirectory(dir=options.directory) as directory,
         closing(PortReservation()) as ports,
@@ -140,13 +144,9 @@ def main() -> None:
             for _ in range(options.rounds):
                 for name, where in endpoints.items():
                     rates[name].append(rate(PROGRAMS[load, name], where, options.workers, options.seconds))
-            for name, each in rates.items():
-                median, lines = statistics.median(each), len(PROGRAMS[load, name].strip().splitlines())
-                ratio = median / statistics.median(rates["kazoo"])
-                rounds = " ".join(f"{one:.0f}" for one in each)
-                print(
-                    f"{load:6}{name:8}{median:7.0f}/s {ratio:5.2f} ×  {lines} lines  ({rounds})", flush=True
-                )
+            medians = (rounded(statistics.median(each), "/s") for each in rates.values())
+            rows.append([load, *medians, ratio_of_rounds(rates["oarlock"], rates["kazoo"])])
+    print_table(["load", "Oarlock", "kazoo", "ratio"], rows)
 
 
 if __name__ == "__main__":

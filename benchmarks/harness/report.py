@@ -26,12 +26,12 @@ def ratio(ours: float | None, theirs: float | None) -> str:
 
 
 def ratio_of_rounds(ours: Sequence[float], theirs: Sequence[float]) -> str:
-    """Return the ratio of the medians, and call it level if the rounds fall on both sides."""
-    if not (ours and theirs):
+    """Format the ratio of the medians, followed by the range of the ratios in single rounds."""
+    ratios = [one / other for one, other in zip(ours, theirs, strict=False) if other]
+    if not ratios:
         return MISSING
-    sides = {one > other for one, other in zip(ours, theirs, strict=False)}
     text = ratio(median(ours), median(theirs))
-    return f"level ({text})" if len(sides) > 1 else text
+    return text if len(ratios) == 1 else f"{text} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
 def print_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
