@@ -335,14 +335,14 @@ class RequestTimeout(RequestError):
 
 
 class LockHeld(RequestTimeout):
-    """The cluster has responded, but others held the lock or all permits until the timeout."""
+    """Others held the lock, or all permits, until the timeout. The cluster itself was reachable."""
 
     _code = "lock_held"
     _what = "not acquired"
 
 
 class QueueEmpty(RequestTimeout):
-    """The cluster has responded, but the queue had no available item until the timeout."""
+    """No item became available in the queue before the timeout. The cluster itself was reachable."""
 
     _code = "queue_empty"
     _what = "no item"

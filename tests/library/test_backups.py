@@ -15,4 +15,4 @@ def test_the_backup_of_another_cluster_or_of_a_later_state_is_kept(tmp_path, cap
     write_backup(path, Snapshot(index, 1, Configuration(history=history)), [b"new"])
     found = {each.name: b"".join(read_backup(each)[1]) for each in tmp_path.iterdir()}
     assert found == {"nightly": b"new", **{f"nightly.{each}": b"good" for each in kept}}
-    assert ("it is now" in caplog.text) == bool(kept)
+    assert ("it was kept as" in caplog.text) == bool(kept)

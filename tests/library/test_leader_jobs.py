@@ -278,7 +278,7 @@ async def test_a_handover_waits_for_the_coroutine_that_has_requested_it(team, ca
         assert not jobs.overlaps
         assert way != "leave" or leader.status().removed
         assert way != "close" or leader.status().failed
-        await until(lambda: jobs.running or "has requested has failed" in caplog.text)
+        await until(lambda: jobs.running or "the leader's job has failed" in caplog.text)
     assert "has not stopped" not in caplog.text
 
 

@@ -70,7 +70,7 @@ async def test_a_member_is_not_recovered_beside_one_that_was_and_runs(members):
     await stopped_cluster(members, "ab")
     oarlock.recover(members.directory / "a")
     await members.start("a")
-    with pytest.raises(oarlock.UsageError, match="recover no other"):
+    with pytest.raises(oarlock.UsageError, match="do not recover a second one"):
         await asyncio.to_thread(oarlock.recover, members.directory / "b")
 
 

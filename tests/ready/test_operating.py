@@ -285,7 +285,7 @@ def test_a_member_keeps_its_previous_file_until_a_new_one_works(
         "the authority that is in use": values("other/a.toml"),
         "unknown field `client_token`": {"client_token": []},
         "the file of the member 'b'": {"name": "b"},
-        "a token has 16": {"client_tokens": ["short"]},
+        "a token must have 16": {"client_tokens": ["short"]},
         "client_tokens and admin_tokens share": {"client_tokens": good["admin_tokens"]},
     }
     for number, (reason, changes) in enumerate(mistakes.items(), 1):

@@ -105,7 +105,7 @@ def _keep_unless_continued(path: Path, snapshot: Snapshot) -> None:
         os.link(path, kept)
     except OSError:  # Some file systems have no hard links.
         os.replace(path, kept)
-    _log.warning("%s was a backup of another cluster, or of a later state: it is now %s", path, kept)
+    _log.warning("%s was a backup of another cluster, or of a later state, so it was kept as %s", path, kept)
 
 
 def read_backup(path: Path) -> tuple[Snapshot, Iterator[bytes]]:

@@ -97,7 +97,7 @@ def parse_file(text: str, path: str | os.PathLike[str], kind: type[F]) -> F:
         if kind is ClientFile and "serve" in content:
             raise UsageError(f"{path} is a member's file: a client needs client.toml or admin.toml")
         if kind is MemberFile and "endpoints" in content:
-            raise UsageError(f"{path} is a client's file: a member needs the file that has its name")
+            raise UsageError(f"{path} is a client's file: a member needs the file that is named after it")
         return msgspec.convert(content, kind)
     except (ValueError, msgspec.ValidationError, RecursionError) as error:
         if isinstance(error, UsageError):

@@ -83,7 +83,9 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
                     f"not {bootstrap_expect!r}"
                 )
             if self.members:
-                raise UsageError("bootstrap_expect goes with join, and replaces initial_cluster")
+                raise UsageError(
+                    "bootstrap_expect replaces initial_cluster: remove initial_cluster, and give join"
+                )
         expected = bootstrap_expect or 0
         if max_voters is None:
             max_voters = expected or VOTERS_DEFAULT
@@ -137,7 +139,7 @@ def own_peer_url(join: str | Sequence[str], listen: str | None) -> str:
     is_ambiguous = is_loopback(peers[0].host) or (listen is None and len({each.port for each in peers}) > 1)
     if is_ambiguous or not host:
         raise UsageError(
-            "this member cannot tell its own address: give peer_url, at which the others reach it"
+            "this member cannot tell its own address: give peer_url, the URL at which the others reach it"
         )
     return str(own._replace(host=host))
 

@@ -36,7 +36,9 @@ def read_tokens(path: str, key: str = "") -> list[str]:
         file = path.read()
         listed: list[str] = [file.token] if isinstance(file, ClientFile) else getattr(file, key)
         if any(len(token) not in TOKEN_LENGTHS for token in listed):
-            raise UsageError(f"{path}: a token has {TOKEN_LENGTHS[0]} to {TOKEN_LENGTHS[-1]} characters")
+            raise UsageError(
+                f"{path}: a token must have {TOKEN_LENGTHS[0]} to {TOKEN_LENGTHS[-1]} characters"
+            )
         return listed
     lines = [line.strip() for line in read_text(path).splitlines()]
     tokens = [line for line in lines if line and not _COMMENT.match(line)]
@@ -106,7 +108,10 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
         paths = {"client_tokens": settings.token_file, "admin_tokens": settings.admin_token_file}
         tokens = [set(map(secret_of, read_tokens(path, key))) for key, path in paths.items() if path]
         if len(tokens) == 2 and tokens[0] & tokens[1]:
-            raise UsageError(f"{wording().token_settings} share a token: every client could administer")
+            raise UsageError(
+                f"{wording().token_settings} share a token, so ordinary clients could administer the "
+                "cluster: use different tokens"
+            )
         return settings
 
     def is_admin(self, token: str) -> bool:

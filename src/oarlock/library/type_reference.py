@@ -57,8 +57,8 @@ class TypeReference(msgspec.Struct, frozen=True):
         if obstacle:
             raise UsageError(
                 f"a shared Replica cannot import {name} in the member's process ({obstacle}): define the "
-                "class at the top level of a module that can be imported, and take types in brackets from "
-                "there, too"
+                "class at the top level of a module that can be imported, and do the same for its type "
+                "arguments"
             )
         if blueprint.needs_main and Program.current().main == "":
             raise UsageError(

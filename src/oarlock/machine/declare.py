@@ -194,7 +194,9 @@ def _mark(function: Function, kind: str) -> Function:
             f"{function.__qualname__}: a {kind} cannot be async, because it must not depend on timing"
         )
     if kind_of(function) not in (None, kind):
-        raise UsageError(f"{function.__qualname__}: a method is either a command or a query")
+        raise UsageError(
+            f"{function.__qualname__}: a method is either a command or a query: remove one of its decorators"
+        )
     if inspect.isgeneratorfunction(function):
         raise UsageError(f"{function.__qualname__}: a {kind} cannot yield: it must run to completion")
     setattr(function, _KIND, kind)

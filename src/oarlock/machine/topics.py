@@ -31,7 +31,9 @@ def topic(parameter: str) -> Callable[[Function], Function]:
     def declare(function: Function) -> Function:
         names = list(signature_of(function).parameters)[1:]
         if parameter not in names:
-            raise UsageError(f"{function.__qualname__}: a topic names a parameter, and it has {names}")
+            raise UsageError(
+                f"{function.__qualname__}: a topic names a parameter, but {parameter!r} is not one of {names}"
+            )
         place = names.index(parameter)
 
         def topics_of(machine: object, arguments: Sequence[Any]) -> Sequence[Hashable] | None:

@@ -382,10 +382,11 @@ def _check_unreachable(others: Iterable[Member]) -> None:
     ]
     if found:
         raise UsageError(
-            f"{', '.join(found)} is still reachable, so the majority may not be lost. If it is, stop these "
-            "members first. But if one of them was recovered already, recover no other: add this member to "
-            "its cluster. For a copy, use `oarlock member recover --force` or `oarlock.recover(…, "
-            "force=True)`: that makes a second cluster, without the writes that only the others have"
+            f"{', '.join(found)} is still reachable, so the majority may not be lost. If it is lost, stop "
+            "these members first. But if one of them was recovered already, do not recover a second one: add "
+            "this member to its cluster. For a copy, use `oarlock member recover --force` or "
+            "`oarlock.recover(…, force=True)`: that makes a second cluster, without the writes that only the "
+            "others have"
         )
 
 

@@ -58,7 +58,7 @@ def obstacle_to_return(configuration: Configuration, caller: Presence) -> str:
         return "it was removed"
     has_entries = caller.history is None or bool(caller.history.landmarks)  # Otherwise, it is as good as new.
     if has_entries and len(removed) >= REMOVED_MAX and caller.last_removed not in removed:
-        return "it has been away for so long that its removal may be forgotten"
+        return "it has been away for so long that its removal may have been forgotten"
     if any(member.name == caller.member.name for member in configuration.members):
         return "another member has its name"
     return ""

@@ -74,8 +74,8 @@ _JOIN_SECONDS = 10.0
 """How long a member asks those that it has found, before it searches again."""
 _NO_CLUSTER = (
     "This member has found no cluster to join. A new one is founded only when every address in `join` has "
-    "answered, because a silent one may have the data: start those members, or take their addresses out. "
-    "A DNS name has to list all members, also those that are not ready"
+    "answered, because a silent one may have the data: start those members, or remove their addresses. A DNS "
+    "name has to list all members, including those that are not ready"
 )
 _NO_MAJORITY = (
     "This member has found its cluster, which adds it once a majority of the voters is running: start those "

@@ -330,7 +330,9 @@ class ChangeRequests:
         delay = raft.config.election_timeout
         dialed = "the members that it finds through join. Only add_self or bootstrap_expect finds them"
         if any(peer.id and peer.name for peer in self.peers):  # Only initial members have both.
-            dialed = "the addresses in initial_cluster, which has to list all members, on all members"
+            dialed = (
+                "the addresses in initial_cluster, so every member's initial_cluster has to list all members"
+            )
         _log.warning(
             "this member has a new address. Until its cluster has recorded that, it dials only %s", dialed
         )

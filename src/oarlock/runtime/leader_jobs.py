@@ -132,7 +132,7 @@ class LeaderJobs:
 
 def _log_failure(handover: asyncio.Task[Any]) -> None:
     if not handover.cancelled() and (error := handover.exception()) is not None:
-        _log.warning("the handover that the leader's job has requested has failed: %s", error)
+        _log.warning("the handover requested by the leader's job has failed: %s", error)
 
 
 async def follow_priorities(raft: Raft, transfer: Callable[[NodeId], Awaitable[object]]) -> None:

@@ -206,7 +206,7 @@ class Runtime:
         snapshots = self._snapshot_storage
         start = await recover(self._storage, snapshots, self._machine, self._initial, self._host.in_thread)
         if self._closed:
-            raise Stopped("the member was closed while it started")
+            raise Stopped("the member was closed while it was starting")
         if snapshots is not None and not self._machine.can_snapshot:
             _log.warning(
                 "this state machine does not support snapshots: the whole log is kept on disk and in memory"

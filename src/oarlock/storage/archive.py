@@ -40,7 +40,7 @@ _SNAPSHOTS_PER_BUDGET = 8
 """Under load, the budget limits the archive, whose reach then shrinks in steps of this part."""
 _FILES_MAX = 10_000
 """Each start adds files, however small they are, and each look at the archive lists all of them."""
-_NO_ROOM = "the disk or archive_bytes leaves too little room, so the member cannot go back as far as usual"
+_NO_ROOM = "the disk or archive_bytes leaves too little room, so the archive cannot go back as far as usual"
 
 
 class ArchivedFile(NamedTuple):

@@ -396,7 +396,9 @@ def disk_failure(error: OSError, path: Path) -> DiskFailure:
     if error.errno in FULL:
         return DiskFull(f"{where}: the disk is out of space: free some, and start this member again")
     if isinstance(error, DirectoryReplaced):
-        return DiskFailure(f"{where}: {error.strerror}. It is unchanged: start this member again to use it")
+        return DiskFailure(
+            f"{where}: {error.strerror}. That directory is unchanged: start this member again to use it"
+        )
     return DiskFailure(
         f"{where}: the disk failed: {error.strerror or error}. Its content is unknown, so this member has to "
         "stop. It recovers when it is started again with a working disk"

@@ -39,13 +39,13 @@ class NamedDict(DictCalls[V], _Blocks):
         return QueryWatch(self._watch(Structures.dict_get, key, convert=self._read))
 
     def watch_many(self, keys: Iterable[str]) -> QueryWatch[dict[str, V]]:
-        """Like `watch`, for those of several keys that exist."""
+        """Watch several keys. Each result is a dictionary of those that exist, with their values."""
         return QueryWatch(
             self._watch(Structures.dict_get_many, self._listed(keys, "watch_many"), convert=self._read_all)
         )
 
     def watch_all(self) -> QueryWatch[dict[str, V]]:
-        """Like `watch`, for all items."""
+        """Iterate over copies of the whole dictionary: first the current one, then each changed one."""
         return QueryWatch(self._watch(Structures.dict_copy, convert=self._read_all))
 
 
@@ -61,7 +61,7 @@ class NamedSet(SetCalls, _Blocks):
     """A replicated set of strings, returned by `Cluster.set`."""
 
     def watch(self, item: str) -> QueryWatch[bool]:
-        """Iterate over whether an item is in the set: first now, then after each change."""
+        """Watch whether an item is in the set: yield the current answer, then each changed one."""
         return QueryWatch(self._watch(Structures.set_contains, item))
 
 
@@ -91,7 +91,7 @@ class NamedChannel(ChannelCalls[V], _Blocks):
 
 
 class Consumer(ConsumerCalls[V], _Blocks):
-    """Takes from several queues and channels under one lease. `Cluster.consumer` returns it."""
+    """Takes jobs from queues and messages from channels, under one lease. See `Cluster.consumer`."""
 
     def take(
         self, timeout: Duration | None = None, *, ack: Iterable[Delivery[V] | int] = ()
@@ -117,7 +117,7 @@ class ByName(Requests[Structures]):
     def dict(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedDict[Any]: ...
 
     def dict(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedDict[Any]:
-        """Return the dictionary with this name. `retired` lists the fields that `type` has given up."""
+        """Return the dictionary with this name. `retired` lists the fields that were removed from `type`."""
         return NamedDict(self._requests, name, type, retired)
 
     @overload

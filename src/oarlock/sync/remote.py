@@ -70,7 +70,7 @@ class RemoteClient(ClusterHandle[M]):
 
 
 class Cluster(RemoteClient[Structures], ByName):
-    """A client of ready members, with locks and with structures by name. See `connect`."""
+    """A client for the locks and named structures that ready members serve. See `connect`."""
 
 
 @overload

@@ -202,7 +202,7 @@ def server_context(certificates: Certificates, protocols: Sequence[str] = ()) ->
 def client_context(certificates: Certificates, protocols: Sequence[str] = ()) -> RenewedContext:
     """Create a context for outbound connections. Arguments and errors are those of `server_context`."""
     if bool(certificates.cert_file) != bool(certificates.key_file):
-        raise UsageError("a certificate and its key go together, but one of them is missing")
+        raise UsageError("a certificate and its key must be given together, but one of them is missing")
     # As in etcd, revocation is checked only for inbound connections.
     certificates = msgspec.structs.replace(certificates, crl_file="").absolute()
 

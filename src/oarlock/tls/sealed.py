@@ -112,6 +112,6 @@ def _unsafe(method: object) -> UnsafePatch:
     code = getattr(method, "__code__", None)
     patch = f"{code.co_qualname} in {code.co_filename}" if code else repr(method)
     return UnsafePatch(
-        f"the module ssl is patched, so that {patch} may trust other authorities than the configured ones: "
+        f"the ssl module is patched, and {patch} may trust authorities other than the configured ones: "
         "remove that patch"
     )

@@ -150,7 +150,7 @@ def test_a_setting_with_another_value_than_at_the_snapshot_is_logged(caplog: Any
         checked = CheckedMachine(member(shop), None)
         with caplog.at_level(logging.INFO, "oarlock"):
             checked.install(checked.prepare(chunks), 1)
-        assert caplog.text.count("has another value") == caplog.text.count("setting limit") == limit - 1
+        assert caplog.text.count("has changed since") == caplog.text.count("setting limit") == limit - 1
 
 
 CHANCE = """

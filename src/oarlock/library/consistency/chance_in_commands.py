@@ -42,9 +42,9 @@ def chance_warnings(adapter: MachineAdapter) -> list[str]:
             for source in sources[function]:
                 warnings.setdefault(
                     source,
-                    f"the command {name} uses {source}, which gives another value on each member and after "
-                    "each restart. If the state or the result depends on that value, pass it to the command "
-                    "as an argument, or measure durations with oarlock.now()",
+                    f"the command {name} uses {source}, which gives a different value on each member and "
+                    "after each restart. If the state or the result depends on that value, pass it to the "
+                    "command as an argument, or measure durations with oarlock.now()",
                 )
     return list(warnings.values())
 

@@ -247,8 +247,8 @@ class CheckedMachine:
         self.adapter.install(prepared, applied_index)
         for name in self.adapter.backend.changed_settings:
             _log.warning(
-                "the setting %s has another value than when the snapshot was written, and the new one "
-                "applies. If it has to keep its value, like a salt, assign it in a command",
+                "the setting %s has changed since the snapshot was written, and the new value applies. If it "
+                "has to keep its value, like a salt, assign it in a command",
                 name,
             )
         self._stops = {index: calls for index, calls in self._stops.items() if index > applied_index}

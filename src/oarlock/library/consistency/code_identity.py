@@ -127,7 +127,7 @@ class _Reach:
             except Exception as error:  # For example, a lazy import fails.
                 self._surprises[f"code of {name}"] = (
                     f"the code of {name or 'a method'} could not be checked ({describe(error)}), so a replay "
-                    "only notices a change of it by the results and the state"
+                    "notices a change to that code only if the results or the state differ"
                 )
             if not left:
                 new = {(place, each) for place, scope in enumerate(scopes) for each in names if each in scope}

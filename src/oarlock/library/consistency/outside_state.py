@@ -113,9 +113,9 @@ class OutsideState:
             return lambda: self.problem
         for name in changed[:1]:
             self._changed = (
-                f"commands use {name}, which is no attribute of {self._adapter.commands.label}, but changes "
-                "or cannot be checked, so no snapshot is written. If it is state, make it an annotated "
-                f"attribute. {self._as_cache(name)}"
+                f"commands use {name}, which is not an attribute of {self._adapter.commands.label}, but "
+                "changes or cannot be checked, so no snapshot is written. If it is state, make it an "
+                f"annotated attribute. {self._as_cache(name)}"
             )
         unchecked = (
             self._unchecked(*each) for each in reach.unchecked.items() if each[0] not in self._caches

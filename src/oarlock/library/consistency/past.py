@@ -130,7 +130,7 @@ class Past:
         if index < self.earliest and index not in self.snapshots:
             raise UsageError(
                 f"{self.data_dir}: the member can only go back to index {self.earliest}, not to {index}. "
-                "Another member may reach further"
+                "Another member may have older data"
             )
         rerun = self.rerun(adapter, self.base_of(index), index)
         try:

@@ -118,7 +118,10 @@ class Repair:
         if self._directory is None:
             return
         if len(await asyncio.to_thread(self.quarantined)) >= KEPT_MAX:
-            raise OarlockError(f"{self._directory} has {KEPT_MAX} states: correct the code, and remove them")
+            raise OarlockError(
+                f"{self._directory} already holds {KEPT_MAX} quarantined states: correct the code, and "
+                "remove them"
+            )
         await asyncio.to_thread(self._directory.mkdir, exist_ok=True)
         path = self._directory / f"{self._runtime.applied_index}.backup"
         # No child is needed, because a halted member has no commands that would wait.

@@ -36,12 +36,13 @@ def newest_snapshot(data_dir: Path) -> Path:
 
 
 def replay(machine: StateMachine | Machine, path: Path | str, until: int | None = None) -> Replayed:
-    """Try a class on a backup or a data directory, or get an earlier state. Changes no file, and blocks.
+    """Replay a backup or a data directory, to test a class against it or to get an earlier state.
 
     The function loads the snapshot, applies the log after it, and compares each result with the recorded
     result. If the log was never compacted and the code never changed, it applies the whole log instead.
     Finally, the function runs any pending version upgrades, and checks that a snapshot can be written. A
-    backup contains only a snapshot, so no commands are replayed from it.
+    backup contains only a snapshot, so no commands are replayed from it. The call blocks, and changes no
+    file.
 
     Args:
         machine: The state machine, in its initial state. On return, `machine` holds the replayed state.

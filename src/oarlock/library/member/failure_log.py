@@ -65,7 +65,8 @@ class FailureLog:
 def _write(name: str, index: int, error: CommandFailed, omitted: int) -> None:
     _log.error(
         "the command %s at index %d failed with %s%s. Commands are not undone, so its earlier changes "
-        "remain: check first and change afterwards, and refuse a command with `raise`",
+        "remain: let the command validate its input before it changes the state, and refuse bad input with "
+        "`raise`",
         *(name, index, error, f" ({omitted:,} more times since the last report)" if omitted else ""),
         exc_info=error,
     )

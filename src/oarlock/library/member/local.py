@@ -311,7 +311,7 @@ class LocalAccess(MemberAccess):
         if not self._machine.can_snapshot:
             raise UsageError(
                 f"{self.commands.label} needs annotated attributes, or the methods `snapshot` and `restore`, "
-                f"for this: {self._machine.backend.no_snapshots}"
+                f"for a snapshot or a backup: {self._machine.backend.no_snapshots}"
             )
         if backup is not None:
             check_target(backup)

@@ -132,9 +132,9 @@ class Job(Lease, Generic[T]):
         """Called by `Replica`. Without a `source`, the state machine of `queue` is a `Queue`."""
         self._source = source or BatterySource(queue)
         if attempts is not None and not (type(attempts) is int and attempts > 0):
-            raise UsageError(f"attempts must be None or an integer from 1, not {attempts!r}")
+            raise UsageError(f"attempts must be None or a positive integer, not {attempts!r}")
         if not 0 <= (retry_delay := in_seconds(retry_delay)) < math.inf:
-            raise UsageError(f"retry_delay must be a number of seconds from 0, not {retry_delay}")
+            raise UsageError(f"retry_delay must be a number of seconds, 0 or more, not {retry_delay}")
         if (time_limit := in_seconds(time_limit)) is not None and not time_limit > 0:
             raise UsageError(f"time_limit must be None or a positive number of seconds, not {time_limit}")
         super().__init__(queue, "the job", ttl, timeout)

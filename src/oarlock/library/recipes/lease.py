@@ -86,7 +86,7 @@ class Lease(ABC):
         if not 0 < ttl <= SECONDS_MAX:
             raise UsageError(f"ttl must be more than 0 s and at most a day, not {ttl} s")
         if timeout is not None and not timeout >= 0:
-            raise UsageError(f"timeout must be None or a number of seconds from 0, not {timeout}")
+            raise UsageError(f"timeout must be None or a number of seconds, 0 or more, not {timeout}")
         self.token = 0
         self._handle = handle
         self._what = what

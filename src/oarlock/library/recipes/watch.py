@@ -118,5 +118,5 @@ async def pause_after(error: RequestError) -> None:
     global _warned_at
     if monotonic() >= _warned_at + _WARNING_SECONDS:
         _warned_at = monotonic()
-        _log.warning("a lock, worker or watch keeps trying: %s", error)
+        _log.warning("a lock, worker or watch keeps trying after a failed request: %s", error)
     await asyncio.sleep(PAUSE_SECONDS)

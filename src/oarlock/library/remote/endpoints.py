@@ -39,7 +39,9 @@ class Endpoints:
     ) -> None:
         self.given = list(dict.fromkeys(parse_peer_url(url, "endpoint") for url in urls))
         if not self.given:
-            raise UsageError("endpoints must not be empty: give the URL that a member has as serve=…")
+            raise UsageError(
+                "endpoints must not be empty: give the URL that was passed to a member as serve=…"
+            )
         for address in self.given:
             if objection := check_endpoint(address, certificates):
                 raise UsageError(f"endpoint {address}: {objection}")

@@ -160,7 +160,9 @@ class MethodSignature:
             return [since] * (len(self.names) + 1)
         for name in since:
             if name not in self.names:
-                raise UsageError(f"{self.qualname}: since names {name!r}, which is not one of its parameters")
+                raise UsageError(
+                    f"{self.qualname}: `since` names {name!r}, which is not one of its parameters"
+                )
         return list(accumulate((since.get(name, 1) for name in self.names), max, initial=1))
 
     def encode(self, prefix: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:

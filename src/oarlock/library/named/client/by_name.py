@@ -30,7 +30,7 @@ class ByName(Requests[Structures]):
     def dict(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedDict[Any]: ...
 
     def dict(self, name: str, type: object = Any, *, retired: Collection[str] = ()) -> NamedDict[Any]:
-        """Return the dictionary with this name. `retired` lists the fields that `type` has given up."""
+        """Return the dictionary with this name. `retired` lists the fields that were removed from `type`."""
         return NamedDict(self, name, type, retired)
 
     @overload

@@ -147,7 +147,7 @@ class ConsumerCalls(Generic[V]):
 
     @property
     def order(self) -> Sequence[str]:
-        """The names of queues, each of which is only served while those before it are empty.
+        """Queue names in order of preference: a queue is served only while those before it are empty.
 
         Other queues come last. If it is empty, all queues take turns.
         """
@@ -205,7 +205,7 @@ class ConsumerCalls(Generic[V]):
         """Return whether there is something to hand over."""
         self._check_open()
         if (timeout := in_seconds(timeout)) is not None and not timeout >= 0:
-            raise UsageError(f"timeout must be None or a number of seconds from 0, not {timeout}")
+            raise UsageError(f"timeout must be None or a number of seconds, 0 or more, not {timeout}")
         caller = object()
         try:
             if self._taker.setdefault(None, caller) is not caller:
@@ -687,7 +687,7 @@ async def _keep(find: Callable[[], ConsumerCalls[Any] | None], overdue: asyncio.
 
 
 class Consumer(ConsumerCalls[V]):
-    """Takes from several queues and channels under one lease. `Cluster.consumer` returns it."""
+    """Takes jobs from queues and messages from channels, under one lease. See `Cluster.consumer`."""
 
     async def take(
         self, timeout: Duration | None = None, *, ack: Iterable[Delivery[V] | int] = ()

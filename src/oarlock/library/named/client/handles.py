@@ -497,11 +497,11 @@ class NamedDict(DictCalls[V]):
         return self._watch(Structures.dict_get, key, convert=self._read)
 
     def watch_many(self, keys: Iterable[str]) -> Watch[dict[str, V]]:
-        """Like `watch`, for those of several keys that exist."""
+        """Watch several keys. Each result is a dictionary of those that exist, with their values."""
         return self._watch(Structures.dict_get_many, self._listed(keys, "watch_many"), convert=self._read_all)
 
     def watch_all(self) -> Watch[dict[str, V]]:
-        """Like `watch`, for all items."""
+        """Iterate over copies of the whole dictionary: first the current one, then each changed one."""
         return self._watch(Structures.dict_copy, convert=self._read_all)
 
 
@@ -517,5 +517,5 @@ class NamedSet(SetCalls):
     """A replicated set of strings, returned by `Cluster.set`."""
 
     def watch(self, item: str) -> Watch[bool]:
-        """Iterate over whether an item is in the set: first now, then after each change."""
+        """Watch whether an item is in the set: yield the current answer, then each changed one."""
         return self._watch(Structures.set_contains, item)

@@ -112,7 +112,10 @@ class QueueCalls(Named, Generic[V]):
                 errors.append(error)
         if errors:
             _log.warning(
-                '%d dead letters are left out, but `jobs("dead")` has them: %s', len(errors), errors[0]
+                "%d dead letters are left out because this process cannot read them, "
+                'but `jobs("dead")` has them: %s',
+                len(errors),
+                errors[0],
             )
         return items
 

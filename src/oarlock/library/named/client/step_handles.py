@@ -50,7 +50,10 @@ class Step(Generic[R_co]):
 
     @property
     def result(self) -> R_co:
-        """What the call returns outside a transaction. Raises `UsageError` unless the step was applied."""
+        """The step's result, as the same call would return it outside a transaction.
+
+        Raises `UsageError` unless the step was applied.
+        """
         if self._read is None:
             raise UsageError(f"{self!r} has no result until its transaction's block has ended without error")
         return self._read()

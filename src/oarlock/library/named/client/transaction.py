@@ -82,7 +82,7 @@ class TransactionCalls:
     def on(self, structure: ChannelCalls[V]) -> ChannelSteps[V]: ...
 
     def on(self, structure: Named | ChannelCalls[Any]) -> Any:
-        """Return the calls that add steps on a structure: ``tx.on(flags).set("checkout", True)``."""
+        """Address a structure, to add steps to this transaction: ``tx.on(flags).set("checkout", True)``."""
         for kind, steps in _STEPS.items():
             if isinstance(structure, kind):
                 self._check_client(structure._requests, repr(structure))
@@ -99,7 +99,7 @@ class TransactionCalls:
         return self._plan.require(f"{lock._what} is held", True, Structures.lock_held, lock.name, lock.owner)
 
     def acknowledge(self, job: Leased) -> Step[None]:
-        """Require that a job is still held, and end it. Its own block then has nothing left to do."""
+        """Acknowledge a job in this transaction instead of at the end of its block. It must still be held."""
         found = self._job(job)
         step = self._plan.require(f"the job {job.token} is held", True, *found.done())
         self._jobs.setdefault(found, len(self._plan.steps) - 1)

@@ -61,7 +61,7 @@ class Survey:
             return ""
         return (
             f"a cluster still serves clients beside the one that was restored or recovered from it: "
-            f"{self._describe()}. Stop the side that is not to be used"
+            f"{self._describe()}. Stop the cluster that you no longer want to use"
         )
 
     def is_decided(self, now: float) -> bool:
