@@ -72,7 +72,7 @@ def _deployment_problem(status: Status) -> str:
     if status.disk.blocked:
         return "this member's disk is full"
     if Step.PROMOTION in status.starting:
-        return "the cluster lacks a voter that this member may become, so stopping another one is not safe"
+        return "this member is waiting to become a voter: do not stop another member yet"
     return ""
 
 

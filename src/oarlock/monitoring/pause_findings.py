@@ -24,14 +24,15 @@ _CAUSES = {
     ),
     "threads": (
         "other threads of its process, which held the GIL",
-        "pass shared=True to Replica, so that the member has a process of its own, or compute in other "
-        "processes. sys.setswitchinterval(0.0005) shortens the waits for threads that run Python code",
+        "compute in other processes, or pass shared=True to Replica, so that the member has a process of its "
+        "own (lock(name) then replaces leadership()). sys.setswitchinterval(0.0005) shortens the waits for "
+        "threads that run Python code",
     ),
     "application": (
         "the application's own code, which blocked the event loop, unless "
-        "the system had suspended the process",
+        "the machine was overloaded or had suspended the process",
         "move blocking calls and long computations to a thread. If there are none, check the machine for "
-        "swapping and for a limit on its processor time",
+        "other busy processes, for swapping and for a limit on its processor time",
     ),
 }
 """The description of each cause, and the advice."""

@@ -174,7 +174,7 @@ class Healer:
         if change := eviction(configuration, gone, self._voters):
             await runtime.change_membership(replace(change, expected_index=runtime.configuration_index))
             name = next(each.label for each in configuration.members if each.id in change.remove)
-            _log.warning("member %s is down, and was evicted until it returns with bootstrap_expect", name)
+            _log.warning("member %s is down, and was evicted; with bootstrap_expect, it can rejoin", name)
 
     def _on_claim(self, caller: Presence) -> None:
         runtime = self._runtime

@@ -598,7 +598,7 @@ class Node:
                     previous = decision
                     # Slow answers may mean that the members keep each other busy.
                     await asyncio.sleep(max(pause, clock() - began))
-        report.ends("this member has found its cluster")
+        report.ends("this member now belongs to a cluster")
         joining.ends("the cluster has added this member")
         self._new_id = 0
         self._enter(State.STARTING)

@@ -236,7 +236,7 @@ class Replica(ClusterHandle[M]):
         return ClusterChanges(self._replica.events())
 
     def commands(self, *, after: int | None = None) -> AppliedCommands:
-        """Iterate over the commands that succeed, with their values: see `oarlock.Replica.commands`."""
+        """Iterate over successful commands, with arguments and results: see `oarlock.Replica.commands`."""
         replica = self._connected()
 
         async def ask() -> AppliedCommands:

@@ -271,7 +271,10 @@ def _annotations_of(cls: type) -> dict[str, Any]:
         if (typing.get_origin(hint) or hint) is not typing.ClassVar and name not in caches_of(cls)
     }
     if not hints:
-        raise TypeError("it annotates no attribute in its body")
+        raise TypeError(
+            "it annotates no attribute in its body: write a line such as `names: list[str]` there for each "
+            "attribute of the state, and assign the value in __init__"
+        )
     return hints
 
 
@@ -354,8 +357,9 @@ def _doubts_about(cls: type, names: list[str], changes: Changes) -> Iterator[str
     for name in names:
         if not changes.is_setting(name, inspect.getattr_static(cls, name)):
             yield (
-                f"the value of {name} belongs to the class. If it is state, assign it in __init__. If it is "
-                f"not state, {declare_cache(cls, name)}"
+                f"the value of {name} belongs to the class, so all instances share it. If it is state, leave "
+                "only its annotation in the class body, and assign it in __init__. If it is not state, "
+                f"{declare_cache(cls, name)}"
             )
 
 
