@@ -236,6 +236,19 @@ async def test_voters_that_shut_down_together_give_their_votes_to_learners(fleet
     assert await fleet["d"].submit(Counter.add, 1) == 8
 
 
+async def test_a_cluster_that_is_stopped_in_turn_keeps_its_votes_on_disks(fleet):
+    await fleet.start("abc")
+    await fleet["a"].submit(Counter.add, 7)
+    await fleet.start("de", data_dir=None)
+    await fleet.until_healthy()
+    await fleet.stop("a")
+    assert fleet.voters("b") == "abc"
+    for name in "bcde":
+        await fleet.stop(name)
+    await fleet.start("abc")
+    assert await fleet["a"].submit(Counter.add, 1) == 8
+
+
 class Counter2(Counter, version=2):
     pass
 

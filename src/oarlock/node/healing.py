@@ -113,12 +113,19 @@ class Healer:
                     await self._promote(gone)
                     await self._evict(gone)
 
-    async def pass_vote_on(self) -> None:
-        """Exchange roles with a learner, if there is one, because this member may never return."""
+    async def pass_vote_on(self, *, has_disk: bool) -> None:
+        """Exchange roles with a learner, if there is one, because this member may never return.
+
+        Args:
+            has_disk: whether this member has a disk. The learner then needs one too, or else stopping all
+                members in turn would leave a majority of voters without data.
+        """
         runtime = self._runtime
         with suppress(TimeoutError):
             async with asyncio.timeout(_PASSING_SECONDS):
-                while runtime.configuration.is_voter(runtime.node_id) and (spare := await self._successors()):
+                while runtime.configuration.is_voter(runtime.node_id):
+                    if not (spare := await self._successors(needs_disk=has_disk)):
+                        return
                     for learner in spare:
                         change = Change(promote=(learner.id,), demote=(runtime.node_id,))
                         with suppress(RequestError):  # It has not caught up, or has got another vote.
@@ -156,8 +163,8 @@ class Healer:
                 _log.warning("member %s now votes in place of one that is down", learner.label)
                 return
 
-    async def _successors(self) -> list[Member]:
-        """Return the running learners that may take the vote of another member."""
+    async def _successors(self, *, needs_disk: bool = False) -> list[Member]:
+        """Return the running learners that may take the vote of another member, first those with a disk."""
         runtime, configuration = self._runtime, self._runtime.configuration
         # A replacement takes the seat of its own predecessor.
         spare = [
@@ -166,7 +173,8 @@ class Healer:
             if runtime.is_connected(each) and not predecessors(configuration, each)
         ]
         urls = [url for each in configuration.members if each.id in spare for url in each.peer_urls]
-        found = await self._locator.ask(urls)
+        found = [each for each in await self._locator.ask(urls) if each.has_disk or not needs_disk]
+        found.sort(key=lambda each: not each.has_disk)
         return [each.member for each in found if each.expected and each.may_vote and each.member.id in spare]
 
     async def _evict(self, gone: list[NodeId]) -> None:

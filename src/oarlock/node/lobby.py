@@ -33,6 +33,7 @@ def presence_of(settings: NodeSettings, member_id: NodeId) -> Presence:
         token=settings.token,
         expected=settings.bootstrap_expect,
         may_vote=settings.max_voters > 0,
+        has_disk=settings.data_dir is not None,
     )
 
 

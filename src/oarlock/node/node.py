@@ -188,7 +188,7 @@ class Node:
             _log.info("transferred leadership to %x", successor)
         if is_running and self.instance is not None and self.instance.healer is not None:
             healer, self.instance.healer = self.instance.healer, None
-            await healer.pass_vote_on()
+            await healer.pass_vote_on(has_disk=self._settings.data_dir is not None)
         if self.instance is not None:
             await self.instance.parts.aclose()
 

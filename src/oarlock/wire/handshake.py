@@ -142,6 +142,7 @@ class Presence(msgspec.Struct, frozen=True, array_like=True):
     """The member whose removal is the latest that it knows, or 0."""
     connected: tuple[Member, ...] = ()
     """In a reply to a member of the same history: the peers to which it is connected, and where."""
+    has_disk: bool = True
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=1):
