@@ -21,6 +21,8 @@ from tests.batteries.restoring import restored
 from tests.machine.snapshots.test_snapshot import apply as apply_calls
 from tests.machine.snapshots.test_snapshot import copied
 from tests.machine.snapshots.test_streaming import started
+from tests.polling import PATIENCE
+from tests.unused import unused_url
 
 T = TypeVar("T")
 PARTY = datetime(2026, 12, 31, 23, 30, tzinfo=timezone(timedelta(hours=5)))
@@ -268,3 +270,37 @@ def test_an_object_that_a_command_replaces_is_no_part() -> None:
     assert "`reset` assigns it" in adapter.backend.no_snapshots
     [warning] = adapter.backend.surprises.values()
     assert warning.startswith("`reset` assigns the attribute prices")
+
+
+def test_a_command_that_calls_the_constructor_replaces_what_that_assigns() -> None:
+    class Resetting(AnnotatedStore):
+        @oarlock.command
+        def reset(self) -> None:
+            self.__init__()
+
+    class InPlace(AnnotatedStore):
+        @oarlock.command
+        def reset(self) -> None:
+            self.inventory.__init__()
+
+    assert "inventory.add" not in MachineAdapter(Resetting()).commands.by_name
+    assert "inventory.add" in MachineAdapter(InPlace()).commands.by_name
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("in_session", [False, True])
+async def test_the_commands_of_a_replaced_part_are_refused(in_session: bool) -> None:
+    class Renewing(AnnotatedStore):
+        @oarlock.command
+        def renew(self, name: str) -> None:
+            setattr(self, name, getattr(AnnotatedStore(), name))
+
+    place = {"name": "a", "data_dir": None, "initial_cluster": {"a": unused_url()}}
+    async with oarlock.Replica(store := Renewing(), **place, request_timeout=PATIENCE) as replica:
+        caller = await replica.session() if in_session else replica
+        for name, call in (("inventory", (Inventory.add, "oar")), ("prices", (Dict.set, "oar", 2))):
+            part = caller.part(getattr(store, name))
+            await part.submit(*call)
+            await caller.submit(Renewing.renew, name)
+            with pytest.raises(UsageError, match=f"has replaced the part {name}"):
+                await part.submit(*call)

@@ -25,7 +25,7 @@ from oarlock.machine.built_in.extensions import (
 from oarlock.machine.built_in.sessions import MANAGEMENT, checksum_of
 from oarlock.machine.declare import StateMachine, commands_of, level_of, queries_of, upgrades_of
 from oarlock.machine.levels import LEVEL, RELEASES, Since
-from oarlock.machine.parts import Parts, annotated_parts
+from oarlock.machine.parts import OriginalParts, Parts, annotated_parts
 from oarlock.machine.values.calls import (
     DEPTH_MAX,
     Call,
@@ -62,6 +62,7 @@ class CommandTable:
         extensions: The built-in lock and TTL state, whose commands are also in the table.
         lowest_level: The feature level at which Oarlock 0.2 can apply the log: 0 for a `Machine`.
         upgrades: The state migration methods, each with its target version.
+        original_parts: Notices a part that a method has replaced; None if there are no parts.
 
     Raises:
         UsageError: The declarations contradict each other, or a parameter cannot be stored.
@@ -77,6 +78,7 @@ class CommandTable:
         self.lowest_level = lowest_level
         self.upgrades: list[tuple[int, Callable[[], Any]]] = []
         self.machines: dict[str, StateMachine] = {}
+        self.original_parts = OriginalParts(machine) if parts else None
         self.other_versions = OtherVersions()
         self._unusable: dict[str, str] = {}
         self._levels: dict[str, int] = {}
@@ -166,6 +168,8 @@ class CommandTable:
         if self.declared.retired:
             self.check_retired(call.name, version)
         name, _, spec = self.by_name.get(call.name) or self.find(call.name)
+        if self.original_parts is not None:
+            self.original_parts.check(name)
         # Each level of nesting takes a byte, so a short command needs no closer look.
         is_deep = len(data) > DEPTH_MAX and any(map(is_too_deep, call.arguments))
         if is_deep or (call.details and are_too_deep(call.details)):

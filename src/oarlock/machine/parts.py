@@ -105,7 +105,11 @@ def _replaced_attributes(cls: Any) -> Mapping[str, str]:
     for name in dir(cls):
         method = original_function(inspect.getattr_static(cls, name, None))
         if type(method) is FunctionType and name not in ("__init__", "__post_init__", "restore"):
-            found |= dict.fromkeys(_assigned_to_self(inspect.unwrap(method)), name)
+            functions = [method]
+            if "__init__" in _attributes_of_self(method, "LOAD_METHOD", "LOAD_ATTR"):
+                functions += [vars(base).get("__init__", method) for base in cls.__mro__]
+            for each in functions:
+                found |= dict.fromkeys(_attributes_of_self(each, "STORE_ATTR", "DELETE_ATTR"), name)
     return found
 
 
@@ -113,14 +117,16 @@ replaced_attributes: Callable[[Any], Mapping[str, str]] = _replaced_attributes
 """Returns the attributes that a class visibly assigns after its construction, each with such a method."""
 
 
-def _assigned_to_self(method: Any) -> Iterator[str]:
+def _attributes_of_self(method: Any, *instructions: str) -> Iterator[str]:
+    """Yield the attributes of `self` on which a method runs one of these bytecode instructions."""
+    method = inspect.unwrap(method)
     if (code := getattr(method, "__code__", None)) is None or not code.co_argcount:
         return
     steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
     for before, step in pairwise(steps):
         # Since Python 3.13, one instruction may load two variables.
         owner = before.argval[-1] if type(before.argval) is tuple and before.argval else before.argval
-        if step.opname in ("STORE_ATTR", "DELETE_ATTR") and owner == code.co_varnames[0]:
+        if step.opname in instructions and owner == code.co_varnames[0]:
             yield step.argval
 
 
@@ -156,6 +162,30 @@ def parts_by_path(machine: object, *outer: object) -> dict[str, Any]:
 def by_prefix(machine: object) -> dict[str, Any]:
     """Return a state machine and all its parts, by the prefix of their commands: "", "stock." and so on."""
     return {"": machine} | {f"{path}.": part for path, part in parts_by_path(machine).items()}
+
+
+class OriginalParts:
+    """Remembers the parts to which the commands of a state machine are bound."""
+
+    def __init__(self, machine: object) -> None:
+        self._places = [
+            (f"{prefix}{name}.", owner, current_name(type(owner), name), part)
+            for prefix, owner in by_prefix(machine).items()
+            for name, part in parts_of(owner).items()
+        ]
+
+    def replaced(self) -> list[str]:
+        """Return the prefixes of the parts whose attributes now hold other objects."""
+        return [prefix for prefix, owner, name, part in self._places if vars(owner).get(name) is not part]
+
+    def check(self, command: str) -> None:
+        """Raise `UsageError` if a command would change a part that no longer belongs to the state."""
+        for prefix in self.replaced():
+            if command.startswith(prefix):
+                raise UsageError(
+                    f"{command} was not run, because a method has replaced the part {prefix[:-1]}, so its "
+                    "changes would be lost: let that method change the part itself, as with `clear`"
+                )
 
 
 def name_of_part(machine: object, part: StateMachine) -> str:

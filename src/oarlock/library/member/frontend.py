@@ -129,6 +129,8 @@ class Frontend:
                 data = machine.commands.admit(data, machine.version)
             except WrongVersion:
                 return self._submit_later(data, decode, timeout)
+        elif (parts := machine.commands.original_parts) is not None and parts.replaced():
+            parts.check(decode_call(data).name)
         peers = self._peers
         if self._probing or not peers.uniform:
             if not peers.known or peers.unsure or self._probing:

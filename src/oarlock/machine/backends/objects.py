@@ -283,8 +283,8 @@ def _replaced_batteries(machine: StateMachine) -> dict[str, str]:
     """Return a warning for each battery that a method replaces, by its path."""
     return {
         f"{prefix}{name}=": (
-            f"`{method}` assigns the attribute {prefix}{name}, but the commands of that battery go on "
-            "changing the first object: if you submit any of them, change the battery itself, as with `clear`"
+            f"`{method}` assigns the attribute {prefix}{name}, but the calls of that battery are bound to "
+            "the first object: if you submit or query it directly, change the battery itself, as with `clear`"
         )
         for prefix, owner in by_prefix(machine).items()
         for name, method in replaced_attributes(type(owner)).items()
