@@ -262,6 +262,13 @@ EDITS_AFTER_A_CRASH: dict[str, tuple[dict[str, str], str]] = {
 }
 
 
+def test_the_advice_offers_an_alias_for_an_enum_member_with_a_new_name_and_value(stored, tmp_path) -> None:
+    data = shutil.copytree(stored / "stopped", tmp_path / "data")
+    source = edited(PROGRAM, {"    PAID = 2\n": "    SETTLED = 9\n"})
+    with pytest.raises(oarlock.IncompatibleCode, match="write `PAID = SETTLED`"), running(source, data):
+        pass
+
+
 def check_advice(data: Path, edits: dict[str, str], expected: str) -> None:
     source = edited(PROGRAM, edits)
     with pytest.raises(oarlock.IncompatibleCode) as refusal, running(source, data):

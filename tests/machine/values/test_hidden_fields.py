@@ -8,6 +8,7 @@ import msgspec
 import pydantic
 import pytest
 from pydantic import BaseModel, Field, create_model
+from typing_extensions import TypedDict
 
 import oarlock
 from oarlock.library.named.client.unknown_fields import partial_values
@@ -96,6 +97,15 @@ def test_a_removed_field_is_refused_until_it_is_retired(case: str) -> None:
     assert len(new.machine.orders) == 2
 
 
+def test_a_list_of_texts_in_a_union_does_not_hide_a_removed_field() -> None:
+    old, _ = placed(create_model("Order", gifts=list[str] | list[Old]), gifts=[GIFT])
+    order = create_model("Order", gifts=list[str] | list[New])
+    with pytest.raises(oarlock.IncompatibleCode, match=r'retired=\{"colour": 1\}'):
+        copied(old, shop_of(order))
+    copied(old, new := shop_of(order, retired={"colour": 1}))
+    assert new.machine.orders[0].gifts == [New(text="hi")]
+
+
 ByCard = create_model("ByCard", kind=(Literal["card"], "card"), details=New)
 ByBank = create_model("ByBank", kind=(Literal["bank"], "bank"), details=Old)
 
@@ -136,6 +146,45 @@ def test_a_declared_rename_keeps_the_values() -> None:
     apply(new, call)
     assert [each.gifts[0].hue for each in new.machine.orders] == ["blue", "blue"]
     assert new.schema.parameters == old.schema.parameters
+    for union in (list[Card] | list[Gift], dict[str, str] | dict[str, Gift]):
+        with pytest.raises(oarlock.UsageError, match="move the union inside one container"):
+            shop_of(create_model("Order", gifts=union))
+    old, _ = placed(create_model("Order", gifts=list[Card] | list[Old]), gifts=[GIFT])
+    copied(old, new := shop_of(create_model("Order", gifts=list[Card | Gift])))
+    assert new.machine.orders[0].gifts[0].hue == "blue"
+
+
+def with_hue(gift: Any) -> Any:
+    return {"hue" if key == "colour" else key: each for key, each in dict(gift).items()}
+
+
+class Hued(BaseModel):
+    text: str
+    hue: str = "red"
+
+
+class MigratingGift(Hued):
+    _migrate = pydantic.model_validator(mode="before")(with_hue)
+
+
+class MigratingOrder(constrained(create_model("Gift", __base__=Hued))):
+    _migrate = pydantic.field_validator("gifts", mode="before")(lambda gifts: [*map(with_hue, gifts)])
+
+
+@pytest.mark.parametrize("order", [constrained(MigratingGift), MigratingOrder])
+def test_a_field_that_a_validator_renames_is_not_unknown(order: Any) -> None:
+    old, call = placed(constrained(Old), gifts=[GIFT])
+    copied(old, new := shop_of(order))
+    apply(new, call)
+    assert [each.gifts[0].hue for each in new.machine.orders] == ["blue", "blue"]
+
+
+@pytest.mark.parametrize(("options", "unknown"), [({}, [("colour", "blue")]), ({"extra_items": str}, [])])
+def test_the_extra_items_of_a_typed_dict_are_not_unknown(options: Any, unknown: Any) -> None:
+    class Gift(TypedDict, **options):
+        text: str
+
+    assert [*Schema(constrained(Gift)).unknown_fields(msgspec.msgpack.encode({"gifts": [GIFT]}))] == unknown
 
 
 def test_an_older_client_does_not_erase_the_field_in_a_named_structure() -> None:

@@ -78,6 +78,9 @@ def test_a_dataclass_that_writes_times_as_numbers_may_read_them(cls: Any, stored
         ("7", model(int), 7),
         ("0.50", model(float), 0.5),
         ("007", model(int | str), "007"),
+        (["007"], model(list[int] | list[str]), ["007"]),
+        ([5], model(list[datetime] | list[int]), [5]),
+        ({"a": "007"}, model(dict[str, int] | dict[str, str]), {"a": "007"}),
         ("red", model(Colour), Colour.RED),
         ("2027-01-01T00:00:00Z", model(datetime), datetime(2027, 1, 1, tzinfo=UTC)),
         (2, model(timedelta | int), 2),
@@ -104,3 +107,16 @@ def test_a_value_of_a_named_structure_keeps_its_meaning() -> None:
     stored = Values(old).encode(old(value=2), "bookings")
     with pytest.raises(oarlock.UsageError, match="another meaning as timedelta"):
         Values(model(timedelta)).decode(stored, "bookings")
+
+
+def test_a_constrained_field_of_a_named_structure_keeps_its_meaning() -> None:
+    old = model(Annotated[str, Field(max_length=5)])
+    stored = Values(old).encode(old(value="007"), "bookings")
+    assert Values(old).decode(stored, "bookings").value == "007"
+    with pytest.raises(oarlock.UsageError, match="another meaning as int"):
+        Values(model(Annotated[int, Field(ge=0)])).decode(stored, "bookings")
+
+
+def test_a_model_gives_plain_data_in_a_named_structure_its_meaning() -> None:
+    stored = Values(dict[str, Any]).encode({"value": 2}, "bookings")
+    assert Values(model(timedelta)).decode(stored, "bookings").value == timedelta(seconds=2)

@@ -14,6 +14,6 @@ lacks. `renames` stores a field under the name that its class declares in `forme
 a type reads what another has written, and `translation` and `placement` adapt a value and its details.
 `other_versions` finds the log entries that a version would misread. `loans` lets a command go on changing
 what it has stored in a battery. `misfits` finds the stored values that a type rejects or would give another
-meaning. `remedies` finds the lines of code with which a refusal ends, with `battery_types` and
-`source_lines`.
+meaning, unless it has `converters`. `remedies` finds the lines of code with which a refusal ends, with
+`battery_types` and `source_lines`.
 """

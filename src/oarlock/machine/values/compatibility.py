@@ -222,6 +222,8 @@ def _may_have_written(node: Node, value: Any, types: Types) -> bool:
     """Whether a plain value has the form, the keys and the discriminator of a union's alternative."""
     if alternative(value, node, types) is None:
         return False
+    if node.kind in ("list", "map") and types[node.inner[-1]].kind in ("bool", "int", "float", "str"):
+        return all(type(each) is not dict for _, each in _pairs(value))
     if node.kind != "record":
         return True
     fields = _fields(node, types)

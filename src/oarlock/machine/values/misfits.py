@@ -13,10 +13,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from oarlock.machine.values.converters import has_converter, is_converter
 from oarlock.machine.values.encoded import ObjectKey, decode_plain
 from oarlock.machine.values.pydantic_models import encode_value, is_serialized
 from oarlock.machine.values.reader import Reader
-from oarlock.machine.values.renames import alternative_of, tagged_type
+from oarlock.machine.values.renames import alternative_of, is_ambiguous, tagged_type
 from oarlock.machine.values.tags import TAG
 from oarlock.machine.values.type_tree import Kind, Tree, with_subclasses
 
@@ -25,8 +26,6 @@ _TIMES = re.compile(r"datetime|date|time|timedelta|(Aware|Naive|Past|Future)Date
 _NUMBER = re.compile(r"[-+]?[\d.]+")
 _PADDED_NUMBER = re.compile(r"\+|-?0\d")
 """The start of a text such as a postal code or a telephone number, which a number would not keep."""
-_CONVERTERS = ("BeforeValidator", "WrapValidator", "PlainValidator", "PlainSerializer", "WrapSerializer")
-_TIME_OPTIONS = ("ser_json_timedelta", "ser_json_temporal", "val_temporal_unit", "json_encoders")
 
 
 class Place(NamedTuple):
@@ -122,6 +121,8 @@ def _inside(place: Place, tree: Tree, value: Any) -> list[tuple[Place, Tree, Any
     if tree.kind is Kind.RECORD:
         return _fields(place, (tagged_type(tree, value) or tree) if is_map else tree, value)
     if tree.kind is Kind.CHOICE and (is_map or is_array):
+        if is_ambiguous(tree, value):
+            return []  # Only Pydantic knows which it takes, and a wrong guess would refuse a good value.
         alternative = alternative_of(tree, value)
         return None if alternative is None else [(place, alternative, value)]
     if tree.kind is Kind.PAIRS and is_map:
@@ -160,40 +161,12 @@ def _by_key(tree: Tree, value: Any) -> dict[Any, Any] | None:
 
 
 def _converts(tree: Tree) -> bool:
-    return any(_is_converter(each) for each in tree.metadata)
-
-
-def _is_converter(metadata: Any) -> bool:
-    is_foreign = type(metadata).__module__.partition(".")[0] != "pydantic"
-    has_schema = hasattr(metadata, "__get_pydantic_core_schema__")
-    return type(metadata).__name__ in _CONVERTERS or (is_foreign and has_schema)
+    return any(is_converter(each) for each in tree.metadata)
 
 
 def _converted(tree: Tree) -> frozenset[str]:
     """Return the fields of a record whose stored values its own code gets to see, or has written."""
     if "converted" not in tree.memo:
-        tree.memo["converted"] = frozenset(key for key in tree.fields if _has_converter(tree.cls, key))
+        tree.memo["converted"] = frozenset(key for key in tree.fields if has_converter(tree.cls, key))
     found: frozenset[str] = tree.memo["converted"]
     return found
-
-
-def _has_converter(cls: Any, name: str) -> bool:
-    config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
-    if any(config.get(each) not in (None, "iso8601") for each in _TIME_OPTIONS):
-        return True
-    if (decorators := getattr(cls, "__pydantic_decorators__", None)) is None:
-        # Pydantic also heeds its decorators in a plain dataclass.
-        members = (each for base in cls.__mro__ for each in vars(base).values())
-        return any(type(each).__name__ == "PydanticDescriptorProxy" for each in members)
-    field = getattr(cls, "__pydantic_fields__", {}).get(name)
-    if getattr(cls, "__pydantic_custom_init__", False) or decorators.model_serializers:
-        return True
-    of_fields = [*decorators.field_validators.values(), *decorators.validators.values()]
-    found = [*decorators.model_validators.values(), *decorators.root_validators.values()]
-    found += [each for each in (*of_fields, *decorators.field_serializers.values()) if _covers(each, name)]
-    metadata = () if field is None else field.metadata
-    return any(each.info.mode != "after" for each in found) or any(map(_is_converter, metadata))
-
-
-def _covers(decorator: Any, name: str) -> bool:
-    return not {name, "*"}.isdisjoint(decorator.info.fields)

@@ -45,7 +45,10 @@ _DEFAULTS = {
     "bytes": 'b""',
     "decimal": "Decimal(0)",
 }
-_ACCEPT_STORED = "An annotation has to accept the stored values, until a command has converted them"
+_ACCEPT_STORED = (
+    "An annotation has to accept the stored values, which keep their type until a command or an upgrade "
+    "method converts them"
+)
 _NAMES_MAX = 20
 """The stored types may come from another member, so a message lists only so many lines for each class."""
 
@@ -284,6 +287,8 @@ class Remedies:
                 self._notes[f"{name} becomes an alias, which is only right if you have renamed it"] = None
                 self._add_line(_body_of(node.label), name, f"{name} = {heirs[0]}")
             else:
+                if new := next((own for own in node.names if own not in members), None):
+                    self._notes[f"If you have renamed {name} to {new}, write `{name} = {new}` instead"] = None
                 self._add_line(
                     _body_of(node.label), name, f"{name} = {_literal(_unused(node) if heirs else value)}"
                 )

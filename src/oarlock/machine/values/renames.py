@@ -16,7 +16,7 @@ import msgspec
 
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.encoded import ObjectKey, decode_plain
-from oarlock.machine.values.former_names import check_former_names
+from oarlock.machine.values.former_names import DECLARATION, check_former_names
 from oarlock.machine.values.pydantic_models import encode_value, fields_of, is_model
 from oarlock.machine.values.records import Style, style_of
 from oarlock.machine.values.tags import SEQUENCES, TAG, alternative_for, is_default, named
@@ -35,6 +35,21 @@ def check_renames(tree: Tree) -> None:
     for each in with_subclasses(tree):
         if not each.record.by_position:
             check_former_names(each.cls, each.record.names)
+    if has_renames(tree):
+        for inner in dict.fromkeys(inner for each in with_subclasses(tree) for inner in each.walk()):
+            if inner.kind is Kind.CHOICE:
+                _check_union(inner)
+
+
+def _check_union(choice: Tree) -> None:
+    """Raise `TypeError` if stored data would not tell which container of a union has a renamed field."""
+    for kinds in ((Kind.PAIRS,), (Kind.ITEMS, Kind.PLACES)):
+        containers = [each for each in choice.inner if each.kind in kinds]
+        if len(containers) > 1 and any(map(has_renames, containers)):
+            raise TypeError(
+                f"{DECLARATION} cannot rename a field inside {choice.annotation}, because these containers "
+                "are stored alike: keep the old name, or move the union inside one container"
+            )
 
 
 def with_stored_names(tree: Tree, form: Any) -> Any:
@@ -239,19 +254,30 @@ def alternative_of(choice: Tree, value: Any) -> Tree | None:
     if isinstance(value, dict):
         if (own := tagged_type(choice, value)) is not None:
             return own
-        containers = [each for each in choice.inner if each.kind in (Kind.PAIRS, Kind.UNTYPED)]
-    elif type(value) in SEQUENCES:
-        containers = [each for each in choice.inner if each.kind in (Kind.ITEMS, Kind.PLACES, Kind.UNTYPED)]
-    else:
+    elif type(value) not in SEQUENCES:
         return alternative_for(choice, value)
-    records = [
-        each
-        for each in choice.inner
-        if each.kind is Kind.RECORD and each.record.by_position != isinstance(value, dict)
-    ]
+    containers, records = _stored_like(choice, value)
     # Only Pydantic has unions of a record and a container without tags, and it prefers an exact fit.
     fitting = [each for each in records if not containers or not any(_misfit(each, value))]
     return min(fitting, key=lambda each: _misfit(each, value), default=next(iter(containers), None))
+
+
+def is_ambiguous(choice: Tree, value: Any) -> bool:
+    """Whether several alternatives of a union may have written a plain dictionary or list."""
+    if isinstance(value, dict) and tagged_type(choice, value) is not None:
+        return False
+    containers, records = _stored_like(choice, value)
+    fitting = [each for each in records if not any(_misfit(each, value))]
+    return len(containers) + len(fitting) > 1
+
+
+def _stored_like(choice: Tree, value: Any) -> tuple[list[Tree], list[Tree]]:
+    """Return the containers and the records of a union that have the form of a dictionary or a sequence."""
+    is_map = isinstance(value, dict)
+    kinds = (Kind.PAIRS, Kind.UNTYPED) if is_map else (Kind.ITEMS, Kind.PLACES, Kind.UNTYPED)
+    containers = [each for each in choice.inner if each.kind in kinds]
+    records = [each for each in choice.inner if each.kind is Kind.RECORD]
+    return containers, [each for each in records if each.record.by_position != is_map]
 
 
 def _misfit(record: Tree, value: Any) -> tuple[bool, int]:

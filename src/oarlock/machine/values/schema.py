@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.compatibility import Local, Node, Problem, Types, checksum, is_listed, mismatches
+from oarlock.machine.values.converters import has_converter
 from oarlock.machine.values.former_names import former_names
 from oarlock.machine.values.pydantic_models import encode_value, is_model, is_serialized
 from oarlock.machine.values.renames import encode_default
@@ -443,7 +444,9 @@ def _has_plain_records(model: Any, name: str) -> bool:
     """Whether a model's field has records, and none of the application's code converts them on their way."""
     field = model.model_fields[name]
     tree = tree_of(field.annotation)
-    if not tree.records or is_serialized(model, name) or is_serialized(model, ""):
+    if not tree.records or is_serialized(model, name) or has_converter(model, name):
+        return False
+    if any(map(_may_keep_unknown_fields, tree.records)):
         return False
     inner = [*tree.walk(into_models=False)]
     classes = [each.cls for each in inner if each.kind is Kind.RECORD and not each.is_model]
@@ -451,6 +454,15 @@ def _has_plain_records(model: Any, name: str) -> bool:
         return False
     metadata = [*field.metadata, *(each for part in inner for each in part.metadata)]
     return not any(map(_is_converting, [*classes, *metadata]))
+
+
+def _may_keep_unknown_fields(record: Tree) -> bool:
+    """Whether a record accepts undeclared keys, or has code that sees its own or those of inner records."""
+    # This sentinel is compared by name, because it comes from `typing` or from `typing_extensions`.
+    if "NoExtraItems" not in str(getattr(record.cls, "__extra_items__", "NoExtraItems")):
+        return True
+    outer_fields = [key for key, (_, inner) in record.fields.items() if inner.records]
+    return any(has_converter(record.cls, key) for key in ("", *outer_fields))
 
 
 def _is_converting(item: Any) -> bool:

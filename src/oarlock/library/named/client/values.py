@@ -48,7 +48,9 @@ class Values:
         except TypeError as error:
             raise UsageError(f"the type {self._label} cannot be stored: {error}") from None
         self._type, self._tree = type_, tree_of(type_)
-        self._types, self._classes = StoredTypes(type_), Schema(type_).classes
+        schema = Schema(type_)
+        self._types, self._classes = StoredTypes(type_), schema.classes
+        self._has_undescribed_types = any(each.kind == "any" for each in schema.types)
         self._has_floats = any(each.cls is float for each in self._tree.walk())
 
     @property
@@ -144,13 +146,24 @@ class Values:
         value = codec.load(raw) if is_own else codec.decode(raw)
         if self._has_floats and (problem := rounding_in(raw, partial(codec.encode, value))):
             raise Untranslatable(problem)
-        if not is_own and (problem := reinterpretation(self._tree, raw)):
+        # A writer of plain data has stored no types, and has left the meaning to the reader.
+        may_be_retyped = self._may_be_converted(value, raw) if is_own else bool(stored.types)
+        if may_be_retyped and (problem := reinterpretation(self._tree, raw)):
             raise Untranslatable(problem)
         if details is not None:
             may_change = self._tree.has_code and not self._gate.exactness.covers_type
             is_exact = is_own and not (may_change or self.has_tags(encoded))
             value = with_details(value, placed(details, value, raw, is_exact=is_exact), trusted=False)
         return value, translation.dropped(raw) if self._classes else []
+
+    def _may_be_converted(self, value: object, raw: bytes | msgspec.Raw) -> bool:
+        """Whether decoding may have converted a field whose type is not stored, like one with constraints."""
+        if not self._has_undescribed_types:
+            return False
+        try:
+            return memoryview(raw) != self._gate.codec.encode(value)
+        except Exception:  # A serializer can raise anything.
+            return True
 
 
 def _refuse(subject: str, fields: Collection[str], retired: Collection[str]) -> None:
