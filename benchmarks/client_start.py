@@ -15,7 +15,7 @@ import sys
 import tempfile
 from statistics import median
 
-from harness.report import machine, print_table, ratio, rounded
+from harness.report import machine, print_table, ratio_of_rounds, rounded
 
 CELERY = (
     "import celery; app = celery.Celery(broker='oarlock://', broker_transport='oarlock.celery:Transport')"
@@ -62,11 +62,11 @@ def main() -> None:
             finally:
                 member.terminate()
     print(machine())
-    of_redis = median(times["import redis-py"])
+    of_redis = times["import redis-py"]
     print_table(
         ["process", "CPU time", "over redis-py"],
         [
-            [name, rounded(median(each) * 1000, "ms"), ratio(median(each), of_redis)]
+            [name, rounded(median(each) * 1000, "ms"), ratio_of_rounds(each, of_redis)]
             for name, each in times.items()
         ],
     )

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import uvloop
 from harness import peers
+from harness.report import ratio_of_rounds
 from harness.systems import etcd_program
 
 from oarlock.cli.loadgen import parse_endpoint
@@ -125,8 +126,9 @@ def main() -> int:
     ):
         seconds = runner.run(compare(options.keys, options.rounds, Path(name)))
     ours, theirs = (statistics.median(seconds[name]) for name in ("oarlock", "etcd"))
+    ratio = ratio_of_rounds(seconds["oarlock"], seconds["etcd"])
     print(f"{options.keys:,} keys, all members killed and started: next write (median of {options.rounds})")
-    print(f"oarlock {ours:.2f} s, etcd {theirs:.2f} s, ratio {ours / theirs:.2f} ×")
+    print(f"oarlock {ours:.2f} s, etcd {theirs:.2f} s, ratio {ratio}")
     return 0
 
 
