@@ -38,6 +38,10 @@ class WithSerializer(BaseModel):
         return str(count)
 
 
+class Stripping(BaseModel, ser_json_timedelta="float"):
+    _strip = pydantic.field_validator("*", mode="before")(lambda text: text.strip())
+
+
 def constrained(gift: Any) -> Any:
     return create_model("Order", gifts=(list[gift], Field(max_length=3)))
 
@@ -50,6 +54,8 @@ ORDERS: dict[str, tuple[Callable[[Any], Any], Any]] = {
         [GIFT],
     ),
     "union": (lambda gift: create_model("Order", gifts=list[Card | gift]), [GIFT]),
+    "converted scalars": (lambda gift: constrained(create_model("Gift", __base__=(gift, Stripping))), [GIFT]),
+    "union of lists": (lambda gift: create_model("Order", gifts=list[str] | list[gift]), [GIFT]),
     "other serializer": (lambda gift: create_model("Order", __base__=WithSerializer, gifts=gift), GIFT),
     "extra": (lambda gift: create_model("Order", __base__=Open, gifts=gift), GIFT),
     "root": (lambda gift: create_model("Order", gifts=pydantic.RootModel[list[gift]]), [GIFT]),
@@ -95,15 +101,6 @@ def test_a_removed_field_is_refused_until_it_is_retired(case: str) -> None:
     copied(old, new := shop_of(order_of(New), retired={"Gift.colour": 1}))
     apply(new, call)
     assert len(new.machine.orders) == 2
-
-
-def test_a_list_of_texts_in_a_union_does_not_hide_a_removed_field() -> None:
-    old, _ = placed(create_model("Order", gifts=list[str] | list[Old]), gifts=[GIFT])
-    order = create_model("Order", gifts=list[str] | list[New])
-    with pytest.raises(oarlock.IncompatibleCode, match=r'retired=\{"colour": 1\}'):
-        copied(old, shop_of(order))
-    copied(old, new := shop_of(order, retired={"colour": 1}))
-    assert new.machine.orders[0].gifts == [New(text="hi")]
 
 
 ByCard = create_model("ByCard", kind=(Literal["card"], "card"), details=New)

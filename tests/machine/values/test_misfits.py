@@ -42,6 +42,7 @@ def hours(value: Any) -> Any:
         ("007", int),
         ("+4930", float),
         ([2], list[timedelta]),
+        ([{"value": "007"}], list[str] | list[model(int)]),
         ({"2019": 1}, dict[datetime, int]),
         ({"length": 2}, make_dataclass("Trip", [("length", timedelta)])),
     ],

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 _CONVERTERS = ("BeforeValidator", "WrapValidator", "PlainValidator", "PlainSerializer", "WrapSerializer")
-_TIME_OPTIONS = ("ser_json_timedelta", "ser_json_temporal", "val_temporal_unit", "json_encoders")
+_TIME_OPTIONS = ("ser_json_timedelta", "ser_json_temporal", "val_temporal_unit")
 
 
 def is_converter(metadata: Any) -> bool:
@@ -15,10 +15,14 @@ def is_converter(metadata: Any) -> bool:
     return type(metadata).__name__ in _CONVERTERS or (is_foreign and has_schema)
 
 
+def converts_times(cls: Any) -> bool:
+    """Whether a class is configured to write or read times as numbers."""
+    return any(_config_of(cls).get(each) not in (None, "iso8601") for each in _TIME_OPTIONS)
+
+
 def has_converter(cls: Any, name: str) -> bool:
-    """Whether a class's code or configuration converts a field, or every field if the name is ""."""
-    config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
-    if any(config.get(each) not in (None, "iso8601") for each in _TIME_OPTIONS):
+    """Whether a class's code converts a field, or the record as a whole if the name is ""."""
+    if _config_of(cls).get("json_encoders"):
         return True
     if (decorators := getattr(cls, "__pydantic_decorators__", None)) is None:
         # Pydantic also heeds its decorators in a plain dataclass.
@@ -34,5 +38,9 @@ def has_converter(cls: Any, name: str) -> bool:
     return any(each.info.mode != "after" for each in found) or any(map(is_converter, metadata))
 
 
+def _config_of(cls: Any) -> Any:
+    return getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
+
+
 def _covers(decorator: Any, name: str) -> bool:
-    return not {name, "*"}.isdisjoint(decorator.info.fields)
+    return bool(name) and not {name, "*"}.isdisjoint(decorator.info.fields)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from oarlock.machine.values.converters import has_converter, is_converter
+from oarlock.machine.values.converters import converts_times, has_converter, is_converter
 from oarlock.machine.values.encoded import ObjectKey, decode_plain
 from oarlock.machine.values.pydantic_models import encode_value, is_serialized
 from oarlock.machine.values.reader import Reader
@@ -167,6 +167,8 @@ def _converts(tree: Tree) -> bool:
 def _converted(tree: Tree) -> frozenset[str]:
     """Return the fields of a record whose stored values its own code gets to see, or has written."""
     if "converted" not in tree.memo:
-        tree.memo["converted"] = frozenset(key for key in tree.fields if has_converter(tree.cls, key))
+        tree.memo["converted"] = frozenset(
+            key for key in tree.fields if converts_times(tree.cls) or has_converter(tree.cls, key)
+        )
     found: frozenset[str] = tree.memo["converted"]
     return found

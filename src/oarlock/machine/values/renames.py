@@ -275,9 +275,19 @@ def _stored_like(choice: Tree, value: Any) -> tuple[list[Tree], list[Tree]]:
     """Return the containers and the records of a union that have the form of a dictionary or a sequence."""
     is_map = isinstance(value, dict)
     kinds = (Kind.PAIRS, Kind.UNTYPED) if is_map else (Kind.ITEMS, Kind.PLACES, Kind.UNTYPED)
-    containers = [each for each in choice.inner if each.kind in kinds]
+    containers = [each for each in choice.inner if each.kind in kinds and _may_hold(each, value)]
     records = [each for each in choice.inner if each.kind is Kind.RECORD]
     return containers, [each for each in records if each.record.by_position != is_map]
+
+
+def _may_hold(container: Tree, value: Any) -> bool:
+    """Whether a container may have a value's items. One of plain scalars has no dictionaries."""
+    if container.kind not in (Kind.ITEMS, Kind.PAIRS):
+        return True
+    item = container.inner[-1]
+    if item.cls not in (bool, int, float, str) or item.metadata or container.metadata:
+        return True
+    return all(type(each) is not dict for each in (value.values() if isinstance(value, dict) else value))
 
 
 def _misfit(record: Tree, value: Any) -> tuple[bool, int]:
