@@ -283,6 +283,10 @@ def test_a_command_that_calls_the_constructor_replaces_what_that_assigns() -> No
         def reset(self) -> None:
             self.inventory.__init__()
 
+        def __setstate__(self, state: Any) -> None:
+            self.__init__()
+            vars(self).update(state)
+
     assert "inventory.add" not in MachineAdapter(Resetting()).commands.by_name
     assert "inventory.add" in MachineAdapter(InPlace()).commands.by_name
 
@@ -304,3 +308,17 @@ async def test_the_commands_of_a_replaced_part_are_refused(in_session: bool) -> 
             await caller.submit(Renewing.renew, name)
             with pytest.raises(UsageError, match=f"has replaced the part {name}"):
                 await part.submit(*call)
+
+
+def test_a_battery_that_a_hook_rebuilds_keeps_its_commands() -> None:
+    class Rebuilding(AnnotatedStore):
+        @oarlock.after_restore
+        def rebuild(self) -> None:
+            before, self.prices = self.prices, Dict[str, int]()
+            self.prices.update(before.copy())
+
+    first, second = started(Rebuilding()), started(Rebuilding())
+    first.machine.prices["oar"] = 1
+    copied(first, second)
+    second.commands.find("prices.set").method("rope", 2)
+    assert second.machine.prices.copy() == {"oar": 1, "rope": 2}

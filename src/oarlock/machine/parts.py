@@ -20,6 +20,9 @@ from oarlock.machine.values.generics import GenericMachine
 from oarlock.machine.values.records import style_of
 from oarlock.machine.versions import declared_by
 
+_CONSTRUCTORS = ("__init__", "__post_init__", "__setstate__", "restore")
+"""The methods that build a state, and so may assign its parts."""
+
 
 class Parts(StateMachine):
     """Base class of state machines that are composed of nested state machines, which are called parts.
@@ -104,7 +107,7 @@ def _replaced_attributes(cls: Any) -> Mapping[str, str]:
     found: dict[str, str] = {}
     for name in dir(cls):
         method = original_function(inspect.getattr_static(cls, name, None))
-        if type(method) is FunctionType and name not in ("__init__", "__post_init__", "restore"):
+        if type(method) is FunctionType and name not in _CONSTRUCTORS:
             functions = [method]
             if "__init__" in _attributes_of_self(method, "LOAD_METHOD", "LOAD_ATTR"):
                 functions += [vars(base).get("__init__", method) for base in cls.__mro__]

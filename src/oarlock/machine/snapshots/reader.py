@@ -246,7 +246,8 @@ class StateReader:
                 self.methods.pair.restore(self.methods.machine, restored.state)
             for route, stand_by in restored.batteries.items():
                 vars(battery_at(self.methods.machine, route)).update(vars(stand_by))
-        run_hooks(self.methods.machine)
+        with keeping_parts(self.methods.machine):
+            run_hooks(self.methods.machine)
         return stale
 
     def decode_state(
