@@ -9,7 +9,7 @@ from oarlock.rpc.grpc.metadata import encode_metadata, format_timeout
 from oarlock.rpc.http2.frames import DEFAULT_FRAME_SIZE, FrameTemplate
 from oarlock.rpc.http2.hpack import Encoder, encode_stateless
 
-USER_AGENT: Final = b"grpc-python-oarlock/0.5"
+USER_AGENT: Final = b"grpc-python-oarlock/0.6"
 MAX_TEMPLATES: Final = 1024
 """Maximum number of header blocks cached per connection, in case every call has different metadata."""
 
