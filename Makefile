@@ -95,9 +95,10 @@ check: lint types ## Lint, types (of the guides' programs, too), layering.
 package: $(READY) ## Build the wheel, and test it with the newest and with the lowest dependencies.
 	$(BIN)/python scripts/check_package.py
 
-bench: $(READY) ## Compare with the newest available etcd, under etcd's own load generator, and with Redis.
-	$(BIN)/python benchmarks/against_etcd.py
+bench: $(READY) ## Compare the library with hashicorp/raft, ready members with Redis, and the server with etcd.
+	$(BIN)/python benchmarks/library_calls.py --load dataclass --callers 1 100 1000
 	$(BIN)/python benchmarks/against_redis.py
+	$(BIN)/python benchmarks/against_etcd.py
 
 sim: $(READY) ## Simulate for two minutes: new seeds, every fault; failures are stored in sim-failures.
 	$(BIN)/oarlock sim run --seconds 120 --keep-going
