@@ -161,13 +161,13 @@ def pytest_unconfigure() -> None:
 _LONGEST = (
     *("batteries/test_storm.py", "sim/test_determinism.py", "runtime/test_small_disks.py"),
     *("runtime/test_snapshots.py", "sim/test_seeds.py", "lab/browser/test_novice.py"),
-    *("integration/test_lagging.py", "recipes/test_faults.py", "integration/test_soak.py"),
+    *("integration/test_lagging.py", "library/recipes/test_faults.py", "integration/test_soak.py"),
     *("integration/test_flow_control.py", "integration/test_majority_lost.py", "storage/test_damage.py"),
     *("integration/test_leases.py", "integration/test_tls.py", "integration/test_upgrade.py"),
     *("integration/test_mixed_releases.py", "integration/test_slow_watchers.py", "cli/etcd/test_demo.py"),
     *("compat/test_node_client.py", "integration/test_storm.py", "integration/test_growth.py"),
     *("integration/test_bad_network.py", "celery/test_faults.py", "django/test_faults.py"),
-    *("lab/browser/test_dashboard.py", "member/test_rolling_upgrade.py", "ready/test_tutorial.py"),
+    *("lab/browser/test_dashboard.py", "library/member/test_rolling_upgrade.py", "ready/test_tutorial.py"),
     *("ready/test_containers.py", "ready/test_small_disks.py", "sim/test_releases.py"),
 )
 """The modules with the longest tests, which would leave a core idle if they started last."""

@@ -19,8 +19,8 @@ from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.sessions import FAILED, Outcome
 from oarlock.machine.dispatcher import failure_of
 from oarlock.server.processes import HOST, PortReservation
+from tests.library.remote.exception_samples import Archive, error_classes
 from tests.polling import PATIENCE
-from tests.remote.exception_samples import Archive, error_classes
 
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src/oarlock"

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from tests.django.site import Framework, stop
+from tests.library.remote.test_guides import programs, save
 from tests.polling import PATIENCE, insist
-from tests.remote.test_guides import programs, save
 from tests.test_docs import ROOT, blocks
 
 pytestmark = pytest.mark.processes

@@ -19,9 +19,9 @@ from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, ProcessCluster
 from oarlock.transport import parse_peer_url
 from oarlock.transport.joining import ask_to_join
+from tests.library.remote.conftest import members as members
+from tests.library.remote.office import Office
 from tests.polling import PATIENCE, until
-from tests.remote.conftest import members as members
-from tests.remote.office import Office
 
 NAME = "localhost"
 """Clients without TLS only connect to their own machine."""

@@ -9,10 +9,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from tests.polling import PATIENCE, until
-
 import oarlock
 from oarlock.server.processes import PortReservation
+from tests.polling import PATIENCE, until
 
 
 class Counter(oarlock.StateMachine):

@@ -10,9 +10,6 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from tests.library.fleet import Counter, Fleet, fleet_in
-from tests.older_release import environment_of
-from tests.polling import PATIENCE, until, until_started
 
 import oarlock
 import oarlock.sync
@@ -21,6 +18,9 @@ from oarlock.node import replacement
 from oarlock.node.instance import MemberInstance
 from oarlock.storage import files
 from oarlock.tls.authority import Authority
+from tests.library.fleet import Counter, Fleet, fleet_in
+from tests.older_release import environment_of
+from tests.polling import PATIENCE, until, until_started
 
 pytestmark = pytest.mark.slow
 

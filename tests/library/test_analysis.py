@@ -13,7 +13,6 @@ from types import ModuleType
 
 import msgspec
 import pytest
-from tests.machine.snapshots.test_caches import call, member
 
 import oarlock
 from oarlock.library.consistency.checked_machine import CheckedMachine
@@ -21,6 +20,7 @@ from oarlock.library.remote.failures import known_to
 from oarlock.machine import CaptureFailed
 from oarlock.machine.snapshots import contents, reach
 from oarlock.server.processes import HOST, PortReservation
+from tests.machine.snapshots.test_caches import call, member
 
 PROGRAM = """
 import oarlock

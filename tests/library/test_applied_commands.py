@@ -11,10 +11,6 @@ from typing import Any, cast
 from unittest.mock import patch
 
 import pytest
-from tests.library import test_replica, test_shared
-from tests.library.test_replica import SOON, Counter, Ledger, Team
-from tests.library.test_shared import Machine
-from tests.polling import PATIENCE, until
 
 import oarlock
 import oarlock.sync
@@ -24,6 +20,10 @@ from oarlock.library.applied_commands import AppliedCommands
 from oarlock.library.member import feed
 from oarlock.library.remote.messages import Listen
 from oarlock.machine import Command, MachineAdapter, encode_call, recent_commands
+from tests.library import test_replica, test_shared
+from tests.library.test_replica import SOON, Counter, Ledger, Team
+from tests.library.test_shared import Machine
+from tests.polling import PATIENCE, until
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team, port, machine = test_replica.team, test_replica.port, test_shared.machine

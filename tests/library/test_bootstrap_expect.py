@@ -7,13 +7,13 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.library.fleet import Counter, fleet_in
-from tests.polling import PATIENCE, until
 
 import oarlock
 from oarlock.node import healing, lobby, node, waiting
 from oarlock.node.instance import MemberInstance
 from oarlock.runtime import recovery
+from tests.library.fleet import Counter, fleet_in
+from tests.polling import PATIENCE, until
 
 pytestmark = pytest.mark.slow
 

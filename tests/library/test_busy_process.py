@@ -5,10 +5,10 @@ import sys
 from contextlib import ExitStack, closing
 
 import pytest
-from tests.older_release import RELEASE, environment_of
-from tests.polling import insist
 
 from oarlock.server.processes import PortReservation
+from tests.older_release import RELEASE, environment_of
+from tests.polling import insist
 
 MEMBER = """
 import asyncio, ctypes, sys

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.library import test_replica
-from tests.library.test_replica import SOON, Counter, Ledger, Team
-from tests.polling import PATIENCE, until
 
 import oarlock
 from oarlock.batteries import Dict, Parts
+from tests.library import test_replica
+from tests.library.test_replica import SOON, Counter, Ledger, Team
+from tests.polling import PATIENCE, until
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team

@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.polling import PATIENCE
 
 from oarlock.server.processes import HOST, PortReservation
+from tests.polling import PATIENCE
 
 PROGRAM = """
 import asyncio, contextlib, logging, os, resource, sys

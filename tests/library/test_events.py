@@ -8,15 +8,15 @@ from collections.abc import Callable
 
 import msgspec
 import pytest
-from tests.library import test_replica, test_shared
-from tests.library.test_replica import Counter, Team
-from tests.polling import PATIENCE, until
 
 import oarlock
 from oarlock.library.access import ClusterView
 from oarlock.library.events import ClusterChanges, change_between
 from oarlock.library.member import reachability
 from oarlock.raft import Configuration, Member
+from tests.library import test_replica, test_shared
+from tests.library.test_replica import Counter, Team
+from tests.polling import PATIENCE, until
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team

@@ -8,11 +8,11 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from tests.polling import eventually
 
 import oarlock
 from oarlock.batteries import Counter
 from oarlock.server.processes import PortReservation
+from tests.polling import eventually
 
 OLD_WORKER = """
 import sys

@@ -21,8 +21,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.library.large_shop import LARGE, STAGES, Shop, faults
-from tests.polling import PATIENCE, insist, until
 
 import oarlock
 from oarlock.host import forked_work, native_threads
@@ -33,6 +31,8 @@ from oarlock.library.shared.messages import _different_field
 from oarlock.machine import CaptureFailed, MachineAdapter
 from oarlock.raft import snapshot_permits
 from oarlock.server.processes import PortReservation
+from tests.library.large_shop import LARGE, STAGES, Shop, faults
+from tests.polling import PATIENCE, insist, until
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(sys.platform != "linux", reason="only Linux forks")]
 

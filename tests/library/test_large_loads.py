@@ -11,8 +11,6 @@ from typing import Any
 from weakref import WeakSet
 
 import pytest
-from tests.deployments.test_safeguards import crash_image
-from tests.polling import PATIENCE, eventually, until
 
 import oarlock
 from oarlock.library.member import safeguards
@@ -24,6 +22,8 @@ from oarlock.runtime import snapshot_fetcher
 from oarlock.runtime.settings import SnapshotPolicy
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import entry_cache
+from tests.deployments.test_safeguards import crash_image
+from tests.polling import PATIENCE, eventually, until
 
 pytestmark = pytest.mark.slow
 

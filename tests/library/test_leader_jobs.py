@@ -7,16 +7,16 @@ import time
 from contextlib import asynccontextmanager, suppress
 
 import pytest
-from tests.library import test_replica
-from tests.library.test_leadership import hand_over
-from tests.library.test_replica import Counter
-from tests.polling import PATIENCE, comes_true, until
-from tests.settings import scaled
 
 import oarlock
 from oarlock import sync
 from oarlock.raft import transfer
 from oarlock.runtime.changes import ChangeRequests
+from tests.library import test_replica
+from tests.library.test_leadership import hand_over
+from tests.library.test_replica import Counter
+from tests.polling import PATIENCE, comes_true, until
+from tests.settings import scaled
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team

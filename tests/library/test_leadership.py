@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+
+import oarlock
 from tests.library import test_replica
 from tests.library.test_replica import Counter, Team
 from tests.polling import PATIENCE, comes_true, until
-
-import oarlock
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 import uvloop
-from tests.library import native_libraries
-from tests.library.native_libraries import SNAPSHOTS
-from tests.polling import PATIENCE
 
 from oarlock.host import forked_work
 from oarlock.server.processes import PortReservation
+from tests.library import native_libraries
+from tests.library.native_libraries import SNAPSHOTS
+from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux forks")
 

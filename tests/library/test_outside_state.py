@@ -10,12 +10,12 @@ from types import ModuleType
 from typing import Any
 
 import pytest
-from tests.machine.snapshots.test_caches import call, member
 
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.machine import CaptureFailed
 from oarlock.machine.snapshots import reach
 from oarlock.machine.snapshots.contents import is_installed, items_of
+from tests.machine.snapshots.test_caches import call, member
 
 PROGRAM = """
 import collections, contextvars, enum, functools, io, itertools, logging, queue, random, types, typing

@@ -15,10 +15,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.crash_images import copy_running
-from tests.library.stores import Store, StoreWithClock, StoreWithFee, StoreWithMore, StoreWithPrices
-from tests.older_release import RELEASE, environment_of
-from tests.polling import PATIENCE, insist
 
 import oarlock
 from oarlock.cli import run
@@ -29,6 +25,10 @@ from oarlock.raft.types import Entry
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import space
 from oarlock.sync import Replica, connect
+from tests.crash_images import copy_running
+from tests.library.stores import Store, StoreWithClock, StoreWithFee, StoreWithMore, StoreWithPrices
+from tests.older_release import RELEASE, environment_of
+from tests.polling import PATIENCE, insist
 
 pytestmark = pytest.mark.slow
 

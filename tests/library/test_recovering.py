@@ -8,13 +8,13 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.polling import PATIENCE, comes_true
-from tests.test_docs import ROOT, blocks
-from tests.unused import unused_url
 
 from oarlock import Replica, recover
 from oarlock.batteries import Dict
 from oarlock.server.processes import PortReservation
+from tests.polling import PATIENCE, comes_true
+from tests.test_docs import ROOT, blocks
+from tests.unused import unused_url
 
 
 @pytest.mark.slow

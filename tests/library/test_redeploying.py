@@ -9,8 +9,6 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tests.library.fleet import Counter, fleet_in
-from tests.polling import until
 
 import oarlock
 from oarlock.host.addresses import Address
@@ -18,6 +16,8 @@ from oarlock.library.member.argument_warnings import warn_if_loopback
 from oarlock.library.member.monitoring import check_health
 from oarlock.node import admission, replacement, waiting
 from oarlock.raft import pauses
+from tests.library.fleet import Counter, fleet_in
+from tests.polling import until
 
 pytestmark = pytest.mark.slow
 

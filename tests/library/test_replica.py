@@ -13,13 +13,13 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.polling import PATIENCE, comes_below, comes_true, until, until_started
 
 import oarlock
 from oarlock.library.identity import cluster_id, member_id
 from oarlock.server.processes import PortReservation
 from oarlock.storage import files
 from oarlock.tls.authority import Authority
+from tests.polling import PATIENCE, comes_below, comes_true, until, until_started
 
 PEERS = {"a": "http://127.0.0.1:7001", "b": "http://127.0.0.1:7002", "c": "http://127.0.0.1:7003"}
 

@@ -11,13 +11,13 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.polling import until, until_started
 
 import oarlock
 from oarlock.library.consistency import replica_check
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation
+from tests.polling import until, until_started
 
 
 class Raffle(oarlock.StateMachine):

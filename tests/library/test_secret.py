@@ -15,10 +15,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.library import test_replica
-from tests.library.test_replica import Counter, Team
-from tests.polling import eventually, until
-from tests.shared_member import command_of, has_ended, member_in
 
 import oarlock
 from oarlock.host.addresses import parse_peer_url
@@ -41,6 +37,10 @@ from oarlock.wire.handshake import (
     encode_handshake,
 )
 from oarlock.wire.messages import encode_messages
+from tests.library import test_replica
+from tests.library.test_replica import Counter, Team
+from tests.polling import eventually, until
+from tests.shared_member import command_of, has_ended, member_in
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.polling import PATIENCE
 
 import oarlock
 from oarlock.server.processes import HOST, PortReservation
+from tests.polling import PATIENCE
 
 
 class Ledger:

@@ -15,8 +15,6 @@ from pathlib import Path
 from typing import Any, Literal
 
 import pytest
-from tests.polling import PATIENCE, eventually, until_started
-from tests.shared_member import has_ended, member_in
 
 import oarlock
 from oarlock.batteries import Dict, Full, Parts
@@ -27,6 +25,8 @@ from oarlock.library.member.service import REQUESTS_MAX
 from oarlock.library.remote.failures import Failure
 from oarlock.library.type_reference import TypeReference
 from oarlock.server.processes import PortReservation
+from tests.polling import PATIENCE, eventually, until_started
+from tests.shared_member import has_ended, member_in
 
 if type_reference.in_member:  # its process imports this file
     handover.HANDOVER_SECONDS = 0.1

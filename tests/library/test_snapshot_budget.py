@@ -11,7 +11,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.polling import until
 
 import oarlock
 from oarlock.batteries import Dict
@@ -21,6 +20,7 @@ from oarlock.library.member import safeguards, snapshot_budget
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine.fingerprints import SUM_BYTES
 from oarlock.server.processes import HOST, PortReservation
+from tests.polling import until
 
 pytestmark = pytest.mark.slow
 TICK_SECONDS = 0.01

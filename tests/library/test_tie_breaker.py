@@ -8,14 +8,14 @@ import traceback
 from typing import Any
 
 import pytest
+
+import oarlock
+import oarlock.sync
 from tests.library import test_replica
 from tests.library.test_leadership import Work
 from tests.library.test_replica import Counter, Team
 from tests.library.test_secret import Book, warnings_in
 from tests.polling import PATIENCE, comes_true, until, until_started
-
-import oarlock
-import oarlock.sync
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team

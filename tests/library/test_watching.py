@@ -16,9 +16,6 @@ import msgspec
 import pytest
 from prometheus_client import CollectorRegistry, Metric, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
-from tests.polling import PATIENCE, comes_true, eventually, insist
-from tests.server.test_monitoring import DASHBOARDS, DOCUMENTED
-from tests.shared_member import has_ended, member_in
 
 import oarlock
 from oarlock.batteries import Counter
@@ -31,6 +28,9 @@ from oarlock.server.processes import HOST, PortReservation, http_get
 from oarlock.sync import Replica
 from oarlock.tls.authority import Authority
 from oarlock.web.live import Live
+from tests.polling import PATIENCE, comes_true, eventually, insist
+from tests.server.test_monitoring import DASHBOARDS, DOCUMENTED
+from tests.shared_member import has_ended, member_in
 
 Team = dict[str, tuple[Replica[Counter[str]], int]]
 

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from tests.library.fleet import Counter, Fleet, fleet_in
-from tests.polling import until
 
 import oarlock
 from oarlock.node import node
+from tests.library.fleet import Counter, Fleet, fleet_in
+from tests.polling import until
 
 pytestmark = pytest.mark.slow
 

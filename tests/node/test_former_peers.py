@@ -15,10 +15,10 @@ from oarlock.monitoring.doctor import diagnose
 from oarlock.node import former_peers, history
 from oarlock.node.replace_request import request_replacement
 from oarlock.server.processes import HOST
+from tests.library.remote.conftest import members as members
+from tests.library.remote.office import Office
+from tests.library.remote.raw import RawClient
 from tests.polling import PATIENCE, until
-from tests.remote.conftest import members as members
-from tests.remote.office import Office
-from tests.remote.raw import RawClient
 
 pytestmark = pytest.mark.slow
 

@@ -158,7 +158,7 @@ def test_a_backup_of_many_pieces_is_fetched_and_restored(host: Host) -> None:
 
 def test_the_data_of_a_class_survives_a_start_without_it(host: Host) -> None:
     host.init()
-    edit(MEMBER, "data_dir =", 'machine = "tests.remote.office:Office"\ndata_dir =')
+    edit(MEMBER, "data_dir =", 'machine = "tests.library.remote.office:Office"\ndata_dir =')
     call = f"replica call --config {CLIENT} --timeout 60 -- hits.add --help 5"
     with host.serving():
         assert host.cli(call) == "5\n"

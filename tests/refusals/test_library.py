@@ -30,10 +30,10 @@ from oarlock.machine.values.calls import DEPTH_MAX
 from oarlock.monitoring import listener as monitoring
 from oarlock.raft import membership
 from oarlock.server.processes import HOST
+from tests.library.remote.conftest import members as members
+from tests.library.remote.office import Members
 from tests.polling import PATIENCE
 from tests.refusals.level import LARGE, Provoke, Table, answer_to, large, refused, stays_level, together
-from tests.remote.conftest import members as members
-from tests.remote.office import Members
 
 TABLE = Table()
 DAYS = 2 * 24 * 60 * 60

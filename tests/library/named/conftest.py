@@ -1,0 +1,3 @@
+"""The fixture `members`."""
+
+from tests.library.remote.conftest import members as members

@@ -1,0 +1,110 @@
+"""Today's release reads the exceptions of the releases since 0.3, and they read today's."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from itertools import product
+
+import msgspec
+import pytest
+
+import oarlock
+from oarlock.library.remote.failures import Failure
+from oarlock.library.remote.json_calls import call_with_json
+from oarlock.server.processes import HOST, PortReservation
+from tests.library.remote import exception_samples
+from tests.library.remote.exception_samples import COMMANDS, RESULT_BYTES, Archive
+from tests.older_release import PEER_RELEASES, RELEASE, RELEASE_0_3, RELEASE_0_4, environment_of
+from tests.polling import PATIENCE
+
+pytestmark = [pytest.mark.peers, pytest.mark.processes]
+
+TODAY: dict[str, str] = {}
+PROGRAM = (sys.executable, "-P", exception_samples.__file__)
+
+
+@pytest.fixture(params=[pytest.param(RELEASE_0_3, id="0.3"), *PEER_RELEASES])
+def commit(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
+@pytest.fixture
+def older(commit: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    return environment_of(commit, tmp_path_factory)
+
+
+def run(release: dict[str, str], *arguments: str, given: bytes = b"") -> bytes:
+    done = subprocess.run(
+        (*PROGRAM, *arguments), input=given, env=os.environ | release, capture_output=True, timeout=PATIENCE
+    )
+    assert done.returncode == 0, done.stderr.decode()
+    return done.stdout
+
+
+@contextmanager
+def member_of(release: dict[str, str]) -> Iterator[str]:
+    with closing(PortReservation()) as ports:
+        peer_url, url = (f"http://{HOST}:{ports.take()}" for _ in range(2))
+        command = *PROGRAM, "member", peer_url, url
+        with subprocess.Popen(command, stdin=subprocess.PIPE, env=os.environ | release) as process:
+            try:
+                yield url
+            finally:
+                process.kill()
+
+
+def test_every_exception_keeps_its_class_in_both_directions(commit: str, older: dict[str, str]) -> None:
+    written = run(older, "write")
+    theirs, ours = msgspec.msgpack.decode(written, type=dict[str, Failure]), exception_samples.samples()
+    assert {"Refused", "NotEnabled", "cause Full", "server.Compacted"} < theirs.keys() <= ours.keys()
+    expected = {name: name.removeprefix("cause ") for name in theirs}
+
+    here = exception_samples.read(written)
+    assert here["any"] == expected
+    # The errors of the key-value store travel as etcd's status codes, so a client need not accept them.
+    assert all(here["usual"][name] == kind for name, kind in expected.items() if "server." not in name)
+
+    sent = {name: ours[name].for_0_3() if commit == RELEASE_0_3 else ours[name] for name in theirs}
+    there = msgspec.msgpack.decode(run(older, "read", given=msgspec.msgpack.encode(sent)))
+    assert there["any"] == expected
+    assert there["usual"] == msgspec.msgpack.decode(run(older, "read", given=written))["usual"]
+
+
+@pytest.mark.parametrize(
+    ("commit", "older_side"),
+    [(RELEASE_0_3, "client"), *product((RELEASE_0_4, RELEASE), ("client", "member"))],
+)
+def test_commands_that_are_refused_for_their_large_results_are_retried(
+    older: dict[str, str], older_side: str
+) -> None:
+    member, client = (older, TODAY) if older_side == "member" else (TODAY, older)
+    with member_of(member) as url:
+        assert int(run(client, "client", url)) == COMMANDS * RESULT_BYTES
+
+
+@pytest.mark.parametrize("commit", PEER_RELEASES)
+async def test_the_errors_of_an_older_member_get_their_codes(older: dict[str, str]) -> None:
+    class Newer(Archive):
+        @oarlock.query
+        def size(self) -> int:
+            return 0
+
+    with member_of(older) as url:
+        async with oarlock.connect(Newer(), url, request_timeout=PATIENCE) as cluster:
+            for call, code in (
+                (lambda: cluster.query(Newer.size), "unknown_query"),
+                (cluster.snapshot, "not_admin"),
+                (
+                    lambda: call_with_json(cluster._access, "export", [b"[]"], {}, PATIENCE),
+                    "argument_mismatch",
+                ),
+                (lambda: cluster.submit(Archive.refuse), "full"),
+                (lambda: cluster.submit(Archive.export, -1), "command_failed"),
+            ):
+                with pytest.raises(oarlock.OarlockError) as raised:
+                    await call()
+                assert raised.value.code == code, raised.value

@@ -1,3 +1,0 @@
-"""The fixture `members`."""
-
-from tests.remote.conftest import members as members
