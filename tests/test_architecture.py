@@ -232,7 +232,7 @@ PURE_PATHS = [path for path in modules() if is_pure(path)]
 def test_pure_modules_import_no_impure_module(path: Path) -> None:
     for line, name in imports(path):
         root = name.split(".")[0]
-        if root in ("datetime", "uuid") and label(path).startswith("machine/values/"):
+        if root in ("datetime", "uuid") and label(path).startswith(("machine/values/", "machine/evolution/")):
             assert not re.search(r"\b(now|utcnow|today|uuid\d)\(", path.read_text()), label(path)
             continue  # These files name the classes of values.
         assert root not in IMPURE_MODULES, f"{label(path)}:{line} imports {name}; it is to be pure"

@@ -35,6 +35,9 @@ from typing_extensions import ReadOnly, TypeAliasType
 from oarlock.host.concurrency.termination import is_shutdown
 from oarlock.library.consistency import outside_state
 from oarlock.library.named.client import unknown_fields
+from oarlock.machine.evolution.rounding import rounding_in
+from oarlock.machine.evolution.schema import Schema
+from oarlock.machine.evolution.wrapped_defaults import is_wrapped, plain_default
 from oarlock.machine.snapshots.contents import is_stateless
 from oarlock.machine.snapshots.copies import count_arguments
 from oarlock.machine.snapshots.uses import Uses, names_in
@@ -45,10 +48,7 @@ from oarlock.machine.values.details import details_of, with_details
 from oarlock.machine.values.gate import reason
 from oarlock.machine.values.graph import Comparison, attributes, is_resource, layout
 from oarlock.machine.values.pydantic_models import encode_value, is_serialized
-from oarlock.machine.values.rounding import rounding_in
-from oarlock.machine.values.schema import Schema
 from oarlock.machine.values.type_tree import Kind, tree_of
-from oarlock.machine.values.wrapped_defaults import is_wrapped, plain_default
 from oarlock.rpc.http2.hpack import Decoder
 from oarlock.rpc.http2.limits import Limits
 from oarlock.tls import client_context, server_context
@@ -79,7 +79,7 @@ def test_an_encoder_that_cannot_be_stopped_still_gives_exact_results(monkeypatch
 
 @pytest.mark.parametrize("number", [2**53 + 1, -(2**53) - 1, 2**64 - 1, -(2**63) + 1])
 def test_large_numbers_are_encoded_with_eight_bytes(number: int) -> None:
-    """See `machine/values/rounding.py`."""
+    """See `machine/evolution/rounding.py`."""
     assert str(number) in rounding_in(encode_value(number), lambda: encode_value(float(number)))
 
 
@@ -187,7 +187,7 @@ def test_the_constraints_of_pydantic_are_seen(hint: Any, wrong: Any) -> None:
 
 
 def test_a_dataclass_of_pydantic_keeps_its_field_as_the_default() -> None:
-    """See `machine/values/wrapped_defaults.py`."""
+    """See `machine/evolution/wrapped_defaults.py`."""
 
     @pydantic.dataclasses.dataclass
     class Order:

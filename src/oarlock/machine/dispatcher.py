@@ -41,6 +41,7 @@ from oarlock.machine.context import FixedContext
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.error_texts import command_failure
+from oarlock.machine.evolution.compatibility import ClassSchema, checksum
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.levels import RELEASES, Since
 from oarlock.machine.parts import parts_by_path
@@ -51,7 +52,6 @@ from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.tracebacks import drop_tracebacks
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
-from oarlock.machine.values.compatibility import ClassSchema, checksum
 from oarlock.machine.values.loans import Loans, current_loans
 from oarlock.machine.values.usual_calls import UsualCalls
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of

@@ -14,8 +14,8 @@ from zlib import crc32
 
 import msgspec
 
+from oarlock.machine.evolution.renames import in_sorted_encoding, with_stored_names
 from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.renames import in_sorted_encoding, with_stored_names
 from oarlock.machine.values.type_tree import Tree
 from oarlock.machine.values.unordered_checksum import unordered
 

@@ -14,8 +14,8 @@ from typing import Any
 from oarlock.errors import UsageError
 from oarlock.machine.declare import StateMachine, check_method, kind_of
 from oarlock.machine.direct_calls import original_function
+from oarlock.machine.evolution.former_names import by_former_names, current_name
 from oarlock.machine.values.annotations import annotated_names
-from oarlock.machine.values.former_names import by_former_names, current_name
 from oarlock.machine.values.generics import GenericMachine
 from oarlock.machine.values.records import style_of
 from oarlock.machine.versions import declared_by

@@ -16,8 +16,8 @@ import pytest
 
 import oarlock
 from oarlock.library.remote.failures import Failure, any_imported, known_to
-from tests.machine.values import test_placement
-from tests.machine.values.test_placement import Box as ImportedBox
+from tests.machine.evolution import test_placement
+from tests.machine.evolution.test_placement import Box as ImportedBox
 
 
 class Declined(Exception):

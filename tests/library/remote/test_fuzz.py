@@ -1,4 +1,4 @@
-"""Seeded fuzzing of the client protocol. `SEEDS=20000 pytest tests/library/remote/test_fuzz.py` runs a long one."""
+"""Seeded fuzzing of the client protocol. Set `SEEDS=20000` for a long run."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from oarlock.machine.values.stored_types import StoredTypes
+from oarlock.machine.evolution.stored_types import StoredTypes
 from tests.polling import PATIENCE
 
 FORKING = """

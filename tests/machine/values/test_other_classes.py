@@ -13,10 +13,10 @@ from oarlock.machine import MachineAdapter, encode_call, encode_query
 from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.built_in.sessions import checksum_of
 from oarlock.machine.values.calls import decode_call, spec_of
+from tests.machine.evolution.test_placement import LIMA, OSLO, PLAIN, typed_dict, zones
+from tests.machine.evolution.test_translation import state
 from tests.machine.snapshots.test_derived import enabled
 from tests.machine.snapshots.test_snapshot import apply
-from tests.machine.values.test_placement import LIMA, OSLO, PLAIN, typed_dict, zones
-from tests.machine.values.test_translation import state
 
 
 def guard_of(machine: Any) -> SchemaGuard:

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
+from oarlock.machine.evolution.compatibility import checksum
 from oarlock.machine.values import unordered_checksum
-from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.unordered_checksum import unordered
 

@@ -16,8 +16,8 @@ import msgspec
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.evolution.compatibility import Types
 from oarlock.machine.snapshots.contents import describe, file_of, is_known_library, package_of
-from oarlock.machine.values.compatibility import Types
 from oarlock.machine.values.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 
 _CONSTANT_VALUES_MAX = 10_000

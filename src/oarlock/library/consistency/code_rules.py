@@ -12,9 +12,9 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from oarlock.errors import IncompatibleCode
+from oarlock.machine.evolution.compatibility import ClassSchema
+from oarlock.machine.evolution.other_versions import numbers_differently
 from oarlock.machine.ports import UnreadableSnapshot
-from oarlock.machine.values.compatibility import ClassSchema
-from oarlock.machine.values.other_versions import numbers_differently
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, NodeId
 from oarlock.runtime.divergence import agreed_value

@@ -14,6 +14,7 @@ from typing import Any
 
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.evolution.compatibility import checksum
 from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.census import weight
 from oarlock.machine.snapshots.contents import (
@@ -32,7 +33,6 @@ from oarlock.machine.snapshots.contents import (
 from oarlock.machine.snapshots.derived import DerivedPair
 from oarlock.machine.snapshots.reach import Reach
 from oarlock.machine.snapshots.uses import Uses
-from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.graph import OBJECT, Checksums, caches_of, layout
 
 _VALUES_MAX = 10_000

@@ -14,10 +14,17 @@ from oarlock.library.consistency.call_probes import CallProbes
 from oarlock.library.consistency.code_identity import Code
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
+from oarlock.machine.evolution.compatibility import (
+    SILENT,
+    ClassSchema,
+    Problem,
+    checksum,
+    is_listed,
+    mismatches,
+)
+from oarlock.machine.evolution.state_names import with_names_of
 from oarlock.machine.values.calls import Call
-from oarlock.machine.values.compatibility import SILENT, ClassSchema, Problem, checksum, is_listed, mismatches
 from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.state_names import with_names_of
 from oarlock.raft import NodeId
 from oarlock.runtime.divergence import agreed_value
 from oarlock.runtime.leader_changes import member_name

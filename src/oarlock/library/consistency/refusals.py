@@ -5,7 +5,7 @@ from __future__ import annotations
 from oarlock.errors import IncompatibleCode, OarlockError, UsageError
 from oarlock.library.consistency.code_rules import ReplayDiffers
 from oarlock.machine import MachineAdapter
-from oarlock.machine.values.remedies import Remedies
+from oarlock.machine.evolution.remedies import Remedies
 
 
 def refusal_of(halted: IncompatibleCode, adapter: MachineAdapter) -> IncompatibleCode:

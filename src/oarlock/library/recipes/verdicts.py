@@ -8,7 +8,7 @@ from typing import Any, Literal
 import msgspec
 
 from oarlock.errors import Reject, Retry
-from oarlock.machine.values.compatibility import checksum
+from oarlock.machine.evolution.compatibility import checksum
 
 _log = logging.getLogger("oarlock.library")
 

@@ -11,8 +11,7 @@ from msgspec.structs import replace
 from oarlock.errors import DECODE_ERRORS, WrongVersion
 from oarlock.library.long_polls import digest
 from oarlock.machine.built_in.sessions import checksum_of
-from oarlock.machine.values.calls import Call, decode_call, encode_decoded
-from oarlock.machine.values.compatibility import (
+from oarlock.machine.evolution.compatibility import (
     ClassSchema,
     Node,
     Problem,
@@ -20,12 +19,13 @@ from oarlock.machine.values.compatibility import (
     Untranslatable,
     mismatches,
 )
+from oarlock.machine.evolution.other_versions import translated_shape
+from oarlock.machine.evolution.translation import Translation
+from oarlock.machine.values.calls import Call, decode_call, encode_decoded
 from oarlock.machine.values.details import Details
 from oarlock.machine.values.encoded import Encoded
-from oarlock.machine.values.other_versions import translated_shape
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.results import UnreadableResult, split_result
-from oarlock.machine.values.translation import Translation
 
 _log = logging.getLogger("oarlock.library")
 

@@ -10,11 +10,11 @@ from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
+from oarlock.machine.evolution.compatibility import Types
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import Capture, Command
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable, StateSums
-from oarlock.machine.values.compatibility import Types
 
 T = TypeVar("T")
 

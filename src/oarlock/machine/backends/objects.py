@@ -13,6 +13,8 @@ from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
+from oarlock.machine.evolution.compatibility import Types
+from oarlock.machine.evolution.former_names import DECLARATION, check_former_names, former_names
 from oarlock.machine.levels import Since
 from oarlock.machine.parts import by_prefix, replaced_attributes
 from oarlock.machine.ports import Capture, CaptureFailed
@@ -34,8 +36,6 @@ from oarlock.machine.snapshots.state_sums import (
 from oarlock.machine.snapshots.writer import StateWriter
 from oarlock.machine.values.annotations import annotated_names
 from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.compatibility import Types
-from oarlock.machine.values.former_names import DECLARATION, check_former_names, former_names
 from oarlock.machine.values.generics import GenericMachine
 from oarlock.machine.values.graph import caches_of
 

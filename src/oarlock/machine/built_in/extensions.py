@@ -26,11 +26,11 @@ from oarlock.machine.built_in.cleanup import Cleanup
 from oarlock.machine.built_in.deadlines import Deadlines, FrozenDeadlines
 from oarlock.machine.built_in.lock_table import LockTable, Semaphore
 from oarlock.machine.declare import StateMachine, command
+from oarlock.machine.evolution.former_names import current_name
 from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.parts import by_prefix
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.encoded import array_header, map_header
-from oarlock.machine.values.former_names import current_name
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.pydantic_models import fields_of
 

@@ -14,6 +14,8 @@ from typing import Any
 import msgspec
 
 from oarlock.machine.declare import StateMachine
+from oarlock.machine.evolution.former_names import by_former_names, current_name
+from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.parts import (
     Parts,
     annotated_parts,
@@ -36,11 +38,9 @@ from oarlock.machine.snapshots.settings import COMMANDS, Changes, checksum_of, m
 from oarlock.machine.values.annotations import TYPE_CHECKING_ADVICE, attribute_hints
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.former_names import by_former_names, current_name
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.graph import Comparison, Difference, attributes, caches_of, holds
 from oarlock.machine.values.pydantic_models import fields_of
-from oarlock.machine.values.schema import Schema
 from oarlock.machine.versions import declared_by
 
 _CONTAINERS = (defaultdict, OrderedDict, Counter, deque)

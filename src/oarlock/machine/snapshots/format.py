@@ -10,9 +10,9 @@ from oarlock.errors import IncompatibleCode
 from oarlock.machine.built_in.extensions import StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.context import DecimalSettings
+from oarlock.machine.evolution.compatibility import Types
+from oarlock.machine.evolution.schema import Defaults
 from oarlock.machine.levels import LEVEL
-from oarlock.machine.values.compatibility import Types
-from oarlock.machine.values.schema import Defaults
 from oarlock.machine.versions import NewerVersion, VersionDeclaration
 
 FORMAT = 1

@@ -15,6 +15,10 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, UsageError
 from oarlock.machine.declare import StateMachine, kind_of
+from oarlock.machine.evolution.compatibility import Types, checksum
+from oarlock.machine.evolution.renames import has_renamed_keys, store_keys_in_place
+from oarlock.machine.evolution.schema import Defaults, Schema
+from oarlock.machine.evolution.state_names import names_in
 from oarlock.machine.parts import Parts, is_annotated, parts_of
 from oarlock.machine.snapshots.derived import DerivedPair, OwnPair
 from oarlock.machine.snapshots.format import (
@@ -29,14 +33,12 @@ from oarlock.machine.snapshots.state_capture import (
 from oarlock.machine.snapshots.state_sums import columns_of
 from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.compatibility import Types, checksum
 from oarlock.machine.values.gate import ENCODE_ERRORS, with_text_dates
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.graph import (
     caches_of,
 )
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of, from_fields
-from oarlock.machine.values.renames import has_renamed_keys, store_keys_in_place
 from oarlock.machine.values.round_trip import (
     compare_models,
     comparison_for,
@@ -44,8 +46,6 @@ from oarlock.machine.values.round_trip import (
     may_lose_zones,
     with_zones,
 )
-from oarlock.machine.values.schema import Defaults, Schema
-from oarlock.machine.values.state_names import names_in
 from oarlock.machine.versions import VersionDeclaration, declared_by
 
 VALUES_MAX = 20_000_000

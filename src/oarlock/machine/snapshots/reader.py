@@ -13,6 +13,14 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine.built_in.sessions import Sessions
+from oarlock.machine.evolution.compatibility import Types, Untranslatable, checksum, is_listed
+from oarlock.machine.evolution.misfits import misfits_in, reinterpretation
+from oarlock.machine.evolution.placement import placed
+from oarlock.machine.evolution.remedies import Remedies
+from oarlock.machine.evolution.rewritten_fields import rewritten_field
+from oarlock.machine.evolution.rounding import rounding_in
+from oarlock.machine.evolution.state_names import names_in
+from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.levels import Since
 from oarlock.machine.parts import Parts, keeping_parts
 from oarlock.machine.snapshots.contents import all_attributes
@@ -31,17 +39,9 @@ from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece
 from oarlock.machine.snapshots.stand_ins import Endless, Trial
 from oarlock.machine.snapshots.state_capture import Drop, frozen_header, ignore_drop
 from oarlock.machine.snapshots.streaming import StateStream, battery_at, read_outline
-from oarlock.machine.values.compatibility import Types, Untranslatable, checksum, is_listed
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.encoded import Encoded, array_header, decode_plain
-from oarlock.machine.values.misfits import misfits_in, reinterpretation
-from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value, is_model
-from oarlock.machine.values.remedies import Remedies
-from oarlock.machine.values.rewritten_fields import rewritten_field
-from oarlock.machine.values.rounding import rounding_in
-from oarlock.machine.values.state_names import names_in
-from oarlock.machine.values.translation import Translation
 from oarlock.machine.values.unordered_checksum import unordered
 from oarlock.machine.values.warnings import warn_once
 from oarlock.machine.versions import at_version

@@ -10,6 +10,7 @@ from itertools import chain
 from types import SimpleNamespace
 from typing import Any
 
+from oarlock.machine.evolution.former_names import by_former_names
 from oarlock.machine.snapshots import verification
 from oarlock.machine.snapshots.census import Indivisible
 from oarlock.machine.snapshots.exact_slices import ExactSlices
@@ -17,7 +18,6 @@ from oarlock.machine.snapshots.incremental import is_incremental, own_attributes
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.shells import Path, Shell, at
 from oarlock.machine.values.details import Details, Sharing, details_of, with_details
-from oarlock.machine.values.former_names import by_former_names
 from oarlock.machine.values.graph import Comparison, attributes, has_identity, layout
 
 

@@ -19,6 +19,11 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from oarlock.machine.evolution.misfits import reinterpretation
+from oarlock.machine.evolution.placement import placed
+from oarlock.machine.evolution.rewritten_fields import rewritten_field
+from oarlock.machine.evolution.rounding import rounding_in
+from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.snapshots.cursor import Cursor
 from oarlock.machine.snapshots.state_capture import Drop
 from oarlock.machine.snapshots.stored_details import StoredDetails
@@ -26,15 +31,10 @@ from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.encoded import Step, header
 from oarlock.machine.values.gate import with_text_dates
-from oarlock.machine.values.misfits import reinterpretation
-from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import ENCODED_TAG
 from oarlock.machine.values.records import Style
-from oarlock.machine.values.rewritten_fields import rewritten_field
 from oarlock.machine.values.round_trip import comparison_for, has_annotated_dates, may_lose_zones, with_zones
-from oarlock.machine.values.rounding import rounding_in
-from oarlock.machine.values.schema import Schema
 from oarlock.machine.values.type_tree import Kind, Tree, tree_of
 
 Route = tuple[str, ...]

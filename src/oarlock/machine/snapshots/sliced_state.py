@@ -8,8 +8,8 @@ from typing import NamedTuple
 from zlib import crc32
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.evolution.schema import Defaults
 from oarlock.machine.snapshots.census import Stepwise
-from oarlock.machine.values.schema import Defaults
 from oarlock.machine.values.unordered_checksum import SLICE_BYTES, stand_in, total_of, unordered_or_raise
 
 _BLOCK_BYTES = 1 << 16

@@ -22,6 +22,8 @@ from oarlock.machine.built_in.extensions import (
     load_deadlines,
 )
 from oarlock.machine.declare import hooks_of
+from oarlock.machine.evolution.former_names import by_former_names, current_name
+from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.parts import Parts
 from oarlock.machine.snapshots.cursor import Cursor
 from oarlock.machine.snapshots.format import SnapshotContent
@@ -31,10 +33,8 @@ from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece, Route, SliceDecoder
 from oarlock.machine.snapshots.stored_details import stored_details
 from oarlock.machine.values.encoded import header
-from oarlock.machine.values.former_names import by_former_names, current_name
 from oarlock.machine.values.graph import attributes
 from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.translation import Translation
 
 _STATE, _TYPES, _DETAILS = map(SnapshotContent.__struct_fields__.index, ("state", "types", "details"))
 _decode_content = msgpack_decoder(SnapshotContent).decode

@@ -20,6 +20,10 @@ import msgspec
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
+from oarlock.machine.evolution.compatibility import checksum
+from oarlock.machine.evolution.former_names import former_names
+from oarlock.machine.evolution.renames import store_keys_in_place
+from oarlock.machine.evolution.schema import Defaults
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots import advice, verification
@@ -48,11 +52,9 @@ from oarlock.machine.snapshots.state_capture import (
     joined,
 )
 from oarlock.machine.snapshots.state_sums import BYTES, StateSums, columns_of
-from oarlock.machine.values.compatibility import checksum
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.encoded import array_header, map_header
 from oarlock.machine.values.exactness import Exactness, Proof
-from oarlock.machine.values.former_names import former_names
 from oarlock.machine.values.graph import (
     LEAF,
     Checksums,
@@ -63,8 +65,6 @@ from oarlock.machine.values.graph import (
     layout,
 )
 from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.renames import store_keys_in_place
-from oarlock.machine.values.schema import Defaults
 from oarlock.machine.values.unordered_checksum import in_order, unordered
 
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024

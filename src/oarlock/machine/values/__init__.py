@@ -8,12 +8,7 @@ the others with their copies, apart from the `exemptions`. Both walk many record
 
 A `codec` encodes the values of one annotation. It leaves almost all to msgspec, and follows the `type_tree`
 for the rest: `tags` writes subclasses and unions, and `reader` reads them. `details` carries what an encoding
-lacks. `renames` stores a field under the name that its class declares in `former_names`.
+lacks. `loans` lets a command go on changing what it has stored in a battery.
 
-`schema` describes a type by name. With two such descriptions, `compatibility` decides whether one version of
-a type reads what another has written, and `translation` and `placement` adapt a value and its details.
-`other_versions` finds the log entries that a version would misread. `loans` lets a command go on changing
-what it has stored in a battery. `misfits` finds the stored values that a type rejects or would give another
-meaning, unless it has `converters`. `remedies` finds the lines of code with which a refusal ends, with
-`battery_types` and `source_lines`.
+`oarlock.machine.evolution` deals with the values that another version of a class has written.
 """

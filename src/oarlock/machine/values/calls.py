@@ -19,22 +19,22 @@ from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.machine.declare import kind_of, options_of
+from oarlock.machine.evolution.compatibility import Node, Problem, checksum, mismatches
+from oarlock.machine.evolution.placement import have_moved, placed
+from oarlock.machine.evolution.schema import Defaults, Schema
+from oarlock.machine.evolution.wrapped_defaults import unwrap_defaults
 from oarlock.machine.fingerprints import shape_bits
 from oarlock.machine.levels import Since
-from oarlock.machine.values.compatibility import Node, Problem, checksum, mismatches
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Passed, Rejected, reason
 from oarlock.machine.values.generics import GenericMachine, hints_of
 from oarlock.machine.values.graph import Comparison
-from oarlock.machine.values.placement import have_moved, placed
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import tags_in
 from oarlock.machine.values.results import Results
-from oarlock.machine.values.schema import Defaults, Schema
 from oarlock.machine.values.type_tree import with_subclasses
 from oarlock.machine.values.usual_calls import CallForm
 from oarlock.machine.values.warnings import warn_once
-from oarlock.machine.values.wrapped_defaults import unwrap_defaults
 
 DEPTH_MAX = 200
 """Maximum nesting depth of an argument, so that copying or comparing it cannot overflow the stack."""
@@ -62,7 +62,7 @@ class MethodSignature:
         results: Encodes, decodes and copies the results.
         defaults: The default values of the fields in the arguments.
         validates: See `Schema.validates`, for the arguments.
-        parameter_types, result_types: See `oarlock.machine.values.compatibility`.
+        parameter_types, result_types: See `oarlock.machine.evolution.compatibility`.
         shape: A checksum of `parameter_types`; never 0.
         is_built_in: Whether the method is one of a battery that is not subclassed.
     """

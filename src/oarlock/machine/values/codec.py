@@ -7,9 +7,14 @@ from typing import Any
 
 from msgspec import Raw
 
+from oarlock.machine.evolution.renames import (
+    check_renames,
+    has_renames,
+    with_current_names,
+    with_stored_names,
+)
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import ENCODED_TAG, Reader, tags_in
-from oarlock.machine.values.renames import check_renames, has_renames, with_current_names, with_stored_names
 from oarlock.machine.values.tags import Tagger
 from oarlock.machine.values.type_tree import Tree, check, tree_of, with_subclasses
 from oarlock.machine.values.warnings import warn_once
@@ -26,7 +31,7 @@ class Codec:
         decode_untagged: The quickest way to decode what has no tags. For a type that Oarlock 0.3 knows, it
             ignores tags as that release does.
         has_skipped_validators: Whether `load` has returned a value that a validator rejects.
-        has_renames: Whether a field is stored under another name: see `oarlock.machine.values.renames`.
+        has_renames: Whether a field is stored under another name: see `oarlock.machine.evolution.renames`.
         is_extended: Whether the type is one that msgspec alone, and so Oarlock 0.3, cannot decode.
 
     Raises:

@@ -20,8 +20,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
+from oarlock.machine.evolution.former_names import by_former_names, current_name, former_names, is_positional
 from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.former_names import by_former_names, current_name, former_names, is_positional
 from oarlock.machine.values.graph import LEAF, MAP, OBJECT, SEQUENCE, attributes, has_identity, layout
 
 _MAPS: dict[str, Any] = {"Counter": Counter, "OrderedDict": OrderedDict}

@@ -15,9 +15,9 @@ from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
+from oarlock.machine.evolution.renames import has_renames
 from oarlock.machine.values.atoms import FLOAT_INTEGER_MAX
 from oarlock.machine.values.records import Style
-from oarlock.machine.values.renames import has_renames
 from oarlock.machine.values.round_trip import is_plain
 from oarlock.machine.values.type_tree import Kind, Tree
 

@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.values.atoms import ATOMS, atoms_in
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.constraints import constraints_test, has_only_instances, has_validators
@@ -29,7 +30,6 @@ from oarlock.machine.values.graph import Comparison, is_plainly_equal
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of
 from oarlock.machine.values.reader import Reader
 from oarlock.machine.values.round_trip import may_lose_zones
-from oarlock.machine.values.schema import Schema
 from oarlock.machine.values.tags import UnknownClass
 from oarlock.machine.values.type_tree import Tree, with_subclasses
 from oarlock.machine.values.warnings import has_warned, warn_once

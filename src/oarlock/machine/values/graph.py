@@ -27,10 +27,10 @@ from zlib import crc32
 
 import msgspec
 
+from oarlock.machine.evolution.former_names import by_former_names
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, is_incremental, own_attributes
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.columns import ROWS_MIN, as_columns
-from oarlock.machine.values.former_names import by_former_names
 from oarlock.machine.values.pydantic_models import is_model
 from oarlock.machine.versions import declared_by
 

@@ -16,12 +16,12 @@ from msgspec import Raw, ValidationError
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.evolution.renames import with_current_names
+from oarlock.machine.evolution.spelling import Spelling
 from oarlock.machine.values import pydantic_models
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.pydantic_models import encode_value, from_fields
 from oarlock.machine.values.records import Style
-from oarlock.machine.values.renames import with_current_names
-from oarlock.machine.values.spelling import Spelling
 from oarlock.machine.values.tags import COLLECTIONS, LITERALS, TAG, VALUE, named
 from oarlock.machine.values.type_tree import Kind, Tree, leaves_of, tree_of
 

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import NODEFAULT
 
-from oarlock.machine.values.former_names import former_names
+from oarlock.machine.evolution.former_names import former_names
 from oarlock.machine.values.pydantic_models import Incomplete, is_model
 from oarlock.machine.values.type_variables import class_hints
 

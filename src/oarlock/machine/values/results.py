@@ -18,6 +18,8 @@ from msgspec.structs import replace
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
+from oarlock.machine.evolution.placement import placed
+from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.fingerprints import WithRenames
 from oarlock.machine.values.atoms import atoms_in
 from oarlock.machine.values.bounded_encoding import encode_within
@@ -25,11 +27,9 @@ from oarlock.machine.values.codec import was_interrupted
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.exactness import Exactness
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Passed, Rejected, reason
-from oarlock.machine.values.placement import placed
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import Reader
 from oarlock.machine.values.round_trip import comparison_for, may_lose_zones, with_zones
-from oarlock.machine.values.schema import Schema
 from oarlock.machine.values.type_tree import Kind, tree_of
 from oarlock.machine.values.unordered_checksum import unordered
 

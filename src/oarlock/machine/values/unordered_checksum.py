@@ -16,9 +16,9 @@ from zlib import crc32
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.evolution.compatibility import checksum
+from oarlock.machine.evolution.schema import Defaults
 from oarlock.machine.values.columns import ROWS_MIN, as_columns
-from oarlock.machine.values.compatibility import checksum
-from oarlock.machine.values.schema import Defaults
 
 SLICE_BYTES, _SLICE_ITEMS = 1 << 18, 2048
 """Values above this size are decoded incrementally, so that other threads can acquire the GIL."""

@@ -25,7 +25,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.library.named.client.values import StoredValue, decode_stored
-from oarlock.machine.values.compatibility import Types
+from oarlock.machine.evolution.compatibility import Types
 from oarlock.machine.values.encoded import Encoded, header
 from oarlock.machine.values.tags import TAG
 

@@ -15,8 +15,8 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.library.named.client.json_values import read_plain
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine.declare import commands_of
+from oarlock.machine.evolution.compatibility import ClassSchema
 from oarlock.machine.values.calls import decode_call
-from oarlock.machine.values.compatibility import ClassSchema
 
 ADVICE = (
     "`call` takes a value only in its stored form, in base64, as `dict_get` prints it. To write JSON, run "

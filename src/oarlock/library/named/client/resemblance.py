@@ -16,7 +16,7 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.library.named.client.json_values import Pairs, Plain
-from oarlock.machine.values.compatibility import Node, Types, alternative, tagged_as
+from oarlock.machine.evolution.compatibility import Node, Types, alternative, tagged_as
 from oarlock.machine.values.tags import OPEN, TAG
 
 _SCALARS: dict[str, Any] = {

@@ -13,16 +13,16 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
 from oarlock.library.named.client.unknown_fields import Loss, partial_values, warn_of
 from oarlock.library.recipes.job import items_in_progress
+from oarlock.machine.evolution.compatibility import Mismatch, Untranslatable
+from oarlock.machine.evolution.misfits import reinterpretation
+from oarlock.machine.evolution.placement import placed
+from oarlock.machine.evolution.rounding import rounding_in
+from oarlock.machine.evolution.schema import Schema
+from oarlock.machine.evolution.stored_types import StoredTypes
 from oarlock.machine.values.codec import was_interrupted
-from oarlock.machine.values.compatibility import Mismatch, Untranslatable
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
-from oarlock.machine.values.misfits import reinterpretation
-from oarlock.machine.values.placement import placed
 from oarlock.machine.values.reader import ENCODED_TAG
-from oarlock.machine.values.rounding import rounding_in
-from oarlock.machine.values.schema import Schema
-from oarlock.machine.values.stored_types import StoredTypes
 from oarlock.machine.values.type_tree import tree_of, with_subclasses
 
 

@@ -20,10 +20,10 @@ from oarlock.machine import MachineAdapter, encode_call
 from oarlock.machine.parts import name_of_part
 from oarlock.machine.values.calls import spec_of
 from oarlock.machine.values.graph import Comparison
+from tests.machine.evolution.test_placement import OSLO
 from tests.machine.snapshots.test_slices import NEVER, SMALL, snapshot, sums
 from tests.machine.snapshots.test_snapshot import apply
 from tests.machine.snapshots.test_streaming import loaded, started, whole_loads  # noqa: F401
-from tests.machine.values.test_placement import OSLO
 
 Fields = dict[str, Any]
 

@@ -19,9 +19,9 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.evolution.rounding import rounding_of
 from oarlock.machine.values.encoded import ObjectKey, with_object_keys
 from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.rounding import rounding_of
 from oarlock.machine.values.tags import OPEN, TAG
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from oarlock.machine.values.rounding import rounding_in
+from oarlock.machine.evolution.rounding import rounding_in
 
 ODD = 2**53 + 1
 RESEMBLES_AN_INTEGER = msgspec.msgpack.decode(b"\xcb\x3f\xcf\xd3\xcb\xcf\xd3\xcb\xcf")

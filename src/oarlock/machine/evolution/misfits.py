@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from oarlock.machine.values.converters import converts_times, has_converter, is_converter
+from oarlock.machine.evolution.converters import converts_times, has_converter, is_converter
+from oarlock.machine.evolution.renames import alternative_of, is_ambiguous, tagged_type
 from oarlock.machine.values.encoded import ObjectKey, decode_plain
 from oarlock.machine.values.pydantic_models import encode_value, is_serialized
 from oarlock.machine.values.reader import Reader
-from oarlock.machine.values.renames import alternative_of, is_ambiguous, tagged_type
 from oarlock.machine.values.tags import TAG
 from oarlock.machine.values.type_tree import Kind, Tree, with_subclasses
 

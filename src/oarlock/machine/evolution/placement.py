@@ -23,10 +23,10 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.values.compatibility import Untranslatable
+from oarlock.machine.evolution.compatibility import Untranslatable
+from oarlock.machine.evolution.former_names import current_name, former_names, is_positional
 from oarlock.machine.values.details import Details
 from oarlock.machine.values.encoded import Encoded, Step, tag_of
-from oarlock.machine.values.former_names import current_name, former_names, is_positional
 from oarlock.machine.values.graph import OBJECT, attributes, layout
 from oarlock.machine.values.pydantic_models import encode_value, fields_of, is_model, is_serialized
 from oarlock.machine.values.tags import OPEN, TAG

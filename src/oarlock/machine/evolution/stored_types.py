@@ -10,10 +10,10 @@ from msgspec import Raw
 
 from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
-from oarlock.machine.values.compatibility import Types
+from oarlock.machine.evolution.compatibility import Types
+from oarlock.machine.evolution.schema import Schema
+from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.values.reader import ENCODED_TAG, tags_in
-from oarlock.machine.values.schema import Schema
-from oarlock.machine.values.translation import Translation
 from oarlock.machine.values.type_tree import tree_of, with_subclasses
 
 _KEPT_MAX = 64

@@ -17,7 +17,7 @@ from msgspec.structs import asdict, replace
 
 from oarlock.caching import cached_property
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.values.compatibility import (
+from oarlock.machine.evolution.compatibility import (
     Mismatch,
     Node,
     Problem,

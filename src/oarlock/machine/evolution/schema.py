@@ -1,4 +1,4 @@
-"""`Schema`: describes an annotation by name, for `oarlock.machine.values.compatibility`."""
+"""`Schema`: describes an annotation by name, for `oarlock.machine.evolution.compatibility`."""
 
 from __future__ import annotations
 
@@ -16,15 +16,23 @@ import msgspec
 from msgspec import inspect as types
 from msgspec.structs import replace
 
+from oarlock.machine.evolution.compatibility import (
+    Local,
+    Node,
+    Problem,
+    Types,
+    checksum,
+    is_listed,
+    mismatches,
+)
+from oarlock.machine.evolution.converters import has_converter
+from oarlock.machine.evolution.former_names import former_names
+from oarlock.machine.evolution.renames import encode_default
+from oarlock.machine.evolution.wrapped_defaults import is_wrapped, plain_default
 from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.compatibility import Local, Node, Problem, Types, checksum, is_listed, mismatches
-from oarlock.machine.values.converters import has_converter
-from oarlock.machine.values.former_names import former_names
 from oarlock.machine.values.pydantic_models import encode_value, is_model, is_serialized
-from oarlock.machine.values.renames import encode_default
 from oarlock.machine.values.type_info import info_of
 from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
-from oarlock.machine.values.wrapped_defaults import is_wrapped, plain_default
 
 Defaults = dict[str, list[int]]
 """Maps the name of each field or nested state machine to the checksums of its default values."""

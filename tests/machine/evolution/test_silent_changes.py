@@ -13,13 +13,13 @@ from oarlock.batteries import Dict
 from oarlock.errors import IncompatibleCode, UsageError
 from oarlock.library.named.client.values import Values
 from oarlock.machine import CaptureFailed, encode_call
+from oarlock.machine.evolution.compatibility import may_be_silent
+from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.values.calls import decode_call, encode_decoded
-from oarlock.machine.values.compatibility import may_be_silent
-from oarlock.machine.values.schema import Schema
+from tests.machine.evolution.test_placement import machine_with, reread, reread_alone
+from tests.machine.evolution.test_translation import misread_in_the_log
 from tests.machine.snapshots.test_derived import enabled
 from tests.machine.snapshots.test_snapshot import apply, copied
-from tests.machine.values.test_placement import machine_with, reread, reread_alone
-from tests.machine.values.test_translation import misread_in_the_log
 
 
 def replay_is_refused(old: Any, value: Any, new: Any) -> bool:

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.values.compatibility import checksum
-from oarlock.machine.values.renames import with_current_names
-from oarlock.machine.values.spelling import Spelling
+from oarlock.machine.evolution.compatibility import checksum
+from oarlock.machine.evolution.renames import with_current_names
+from oarlock.machine.evolution.spelling import Spelling
 from oarlock.machine.values.type_tree import Tree
 
 

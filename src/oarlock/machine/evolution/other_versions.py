@@ -12,15 +12,15 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Raw
 
-from oarlock.machine.values.compatibility import (
+from oarlock.machine.evolution.compatibility import (
     SILENT,
     Types,
     checksum,
     may_be_silent,
     mismatches,
 )
+from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.translation import Translation
 
 
 def translated_shape(parameters: Types) -> int:

@@ -12,8 +12,8 @@ from pydantic import AwareDatetime, BeforeValidator, ConfigDict, Field, create_m
 
 import oarlock
 from oarlock.library.named.client.values import Values
+from oarlock.machine.evolution.misfits import reinterpretation
 from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.misfits import reinterpretation
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.type_tree import tree_of
 
