@@ -369,7 +369,8 @@ class TestLeadership:
     async def test_a_closing_leader_hands_over_first_so_that_no_election_timeout_passes(self) -> None:
         async with Cluster() as cluster:
             leader, follower = await cluster.leader(), await cluster.follower()
-            await leader.runtime.close(hand_over=True)
+            await leader.runtime.hand_over()
+            await leader.runtime.close()
             others = [node for node in cluster.nodes.values() if node is not leader]
             assert any(node.runtime.role is Role.LEADER for node in others), "before it is gone"
             await leader.transport.close()
@@ -388,7 +389,7 @@ class TestLeadership:
             node = await cluster.leader()
             began = asyncio.get_running_loop().time()
             assert await node.runtime.hand_over() == 0
-            await node.runtime.close(hand_over=True)
+            await node.runtime.close()
             assert asyncio.get_running_loop().time() - began < 0.01
 
     async def test_a_leader_that_has_failed_does_not_try_to_hand_over(self) -> None:

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from oarlock.runtime.startup import Step, unfinished
+from oarlock.runtime.startup import Startup, Step, unfinished
 from oarlock.runtime.status import ConnectionStatus, MemberStatus, PeerReport, Status, status_without_core
 from tests.test_docs import ROOT
 
@@ -57,3 +57,13 @@ def test_the_status_of_an_earlier_release_lists_no_step() -> None:
 def test_the_manual_explains_each_step() -> None:
     manual = Path(ROOT, "docs/internals/life-cycle.md").read_text()
     assert [step for step in Step if f"| `{step}` |" not in manual] == []
+
+
+def test_a_step_needs_all_its_conditions_and_only_some_of_them_affect_health() -> None:
+    startup, problems = Startup(), ["it has no vote"]
+    startup.require(Step.MOVE, lambda: False)
+    startup.require_for_health(Step.PROMOTION, lambda: "".join(problems))
+    startup.require(Step.PROMOTION, lambda: True)
+    assert (startup.unfinished(), startup.health_problem()) == (("move", "promotion"), "it has no vote")
+    problems.clear()
+    assert (startup.unfinished(), startup.health_problem()) == (("move",), "")

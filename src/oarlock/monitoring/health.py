@@ -6,7 +6,7 @@ import asyncio
 from typing import NamedTuple, Protocol
 
 from oarlock.errors import RequestError
-from oarlock.runtime.startup import Step
+from oarlock.runtime.startup import AWAITS_VOTE, Step
 from oarlock.runtime.status import Status
 
 
@@ -72,8 +72,8 @@ def _deployment_problem(status: Status) -> str:
     if status.disk.blocked:
         return "this member's disk is full"
     if Step.PROMOTION in status.starting:
-        return "this member is waiting to become a voter: do not stop another member yet"
-    return ""
+        return status.unready or AWAITS_VOTE  # compat-peer: 0.6, whose shared member gives no reason
+    return status.unready
 
 
 class _Replica(Protocol):

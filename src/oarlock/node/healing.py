@@ -91,7 +91,7 @@ class Healer:
         """
         runtime, voters = self._runtime, self._runtime.committed_configuration.voters
         # The configuration on its disk may be from before its eviction.
-        is_current = runtime.startup[Step.CATCH_UP]()
+        is_current = runtime.startup.is_finished(Step.CATCH_UP)
         if not self._was_whole and is_current and runtime.node_id in runtime.committed_configuration.ids:
             # Until it is evicted, the voter that this member replaces still counts towards the majority.
             has_seat = runtime.node_id in voters and len(voters) <= self._voters

@@ -46,7 +46,7 @@ from oarlock.runtime.addresses import settle
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.runtime.runtime import Runtime
-from oarlock.runtime.startup import Step
+from oarlock.runtime.startup import AWAITS_VOTE, Step
 from oarlock.storage import (
     DataDir,
     DiskSnapshots,
@@ -214,13 +214,15 @@ class MemberInstance:
         parts.push_async_callback(joins.close)
         transport.answer_joins(joins.answer)
         parts.callback(runtime.spawn(self._commit_history_id()).cancel)
-        runtime.startup[Step.HISTORY_ID] = lambda: bool(logged_id(runtime.raft) and self.history.current().id)
+        runtime.startup.require(
+            Step.HISTORY_ID, lambda: bool(logged_id(runtime.raft) and self.history.current().id)
+        )
         if settings.bootstrap_expect or (settings.add_self and has_added_itself(member_id)):
             self._promote_itself(directory)
         if locator is not None:
             self._run_surveys(locator)
         if directory is not None:
-            runtime.startup[Step.PEERS_FILE] = lambda: not self._background.is_pending(PEERS)
+            runtime.startup.require(Step.PEERS_FILE, lambda: not self._background.is_pending(PEERS))
             parts.callback(runtime.spawn(self._sweep(directory.path)).cancel)
             if isinstance(self._files, RealFiles):
                 parts.callback(runtime.spawn(self._watch_mount(self._files, directory.path)).cancel)
@@ -241,10 +243,10 @@ class MemberInstance:
         if settings.bootstrap_expect:
             self.healer = healer = Healer(runtime, locator, settings.bootstrap_expect, settings.max_voters)
             self.parts.callback(runtime.spawn(healer.run()).cancel)
-            has_role = runtime.startup[Step.PROMOTION]
-            runtime.startup[Step.PROMOTION] = lambda: (
-                has_role() and (healer.was_whole() or not settings.max_voters)
-            )
+            if settings.max_voters:
+                runtime.startup.require_for_health(
+                    Step.PROMOTION, lambda: "" if healer.was_whole() else AWAITS_VOTE
+                )
 
     def _promote_itself(self, directory: DataDir | None) -> None:
         runtime, settings = self.runtime, self._settings
@@ -258,8 +260,7 @@ class MemberInstance:
 
         promotion = SelfPromotion(runtime, settings.max_voters, remember if once else None)
         self.parts.callback(runtime.spawn(promotion.run(settings.config.heartbeat_interval)).cancel)
-        has_role = runtime.startup[Step.PROMOTION]
-        runtime.startup[Step.PROMOTION] = lambda: has_role() and not promotion.is_due()
+        runtime.startup.require_for_health(Step.PROMOTION, lambda: AWAITS_VOTE if promotion.is_due() else "")
 
     def _open_directory(self) -> DataDir | None:
         settings = self._settings

@@ -55,7 +55,7 @@ class LeaderJobs:
         self._handovers: list[object] = []
         """For each handover in progress, the job that cannot end before it, or None."""
         self._requests: dict[asyncio.Task[Any], object] = {}
-        """The tasks of `outliving_job`, each with the outermost job of its caller."""
+        """The tasks of `run_detached`, each with the outermost job of its caller."""
 
     @property
     def are_running(self) -> bool:
@@ -77,7 +77,7 @@ class LeaderJobs:
         """Return whether a handover is in progress, so that a job has to stop, or must not begin."""
         return any(requester is not job for requester in self._handovers)
 
-    async def outliving_job(self, handover: Coroutine[Any, Any, R]) -> R:
+    async def run_detached(self, handover: Coroutine[Any, Any, R]) -> R:
         """Run a handover so that it can cancel the job that has requested it, and wait for the job's end.
 
         A caller that blocks a thread, or is already being cancelled, stays in the call until the handover is

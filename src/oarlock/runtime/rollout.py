@@ -79,7 +79,7 @@ class Rollout:
         self._logged: tuple[Term, int] = (0, 0)
         """The term and version of the last switch that this member proposed."""
         runtime.out_of_band.listeners.append(self._on_announcement)
-        runtime.startup[Step.VERSIONS] = self._is_settled
+        runtime.startup.require(Step.VERSIONS, self._is_settled)
 
     async def run(self) -> None:
         """Announce and switch. Runs until cancelled."""

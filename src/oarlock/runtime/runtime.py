@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -22,6 +22,7 @@ from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents, EventHistory
 from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.failure_detector import FailureDetector
+from oarlock.runtime.handovers import Handovers
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.leader_jobs import LeaderJobs, follow_priorities
 from oarlock.runtime.metrics import RuntimeMetrics
@@ -34,16 +35,12 @@ from oarlock.runtime.recovery import InitialState, recover
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
-from oarlock.runtime.startup import Step
+from oarlock.runtime.startup import AWAITS_VOTE, Startup, Step
 from oarlock.runtime.status import Difference, MachineStatus, Status, ended, hexadecimal, member_status
-
-R = TypeVar("R")
 
 _log = logging.getLogger("oarlock.runtime")
 
 _POLL_SECONDS = 0.005
-_HANDOVER_TIMEOUTS = 2
-"""The election timeouts that a handover needs once the leader's job has stopped."""
 _OWN_COMMAND_BYTES = 1024
 """A member's own commands are shorter. A client's large command may come without a `request`."""
 
@@ -84,7 +81,7 @@ class Runtime:
         difference: the first difference between the replicas of the state machine, if one was found.
         machine_status: returns the versions of a user-defined state machine, for the status.
         describe: a hook that adds life cycle information to the status.
-        startup: for each startup step of this member, a function that returns whether it is finished.
+        startup: the conditions that finish the start of this member, and make it healthy.
         is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
             entries in larger batches.
         on_overdue: called with the `request` and the term of a command that was sent, but has timed out.
@@ -120,12 +117,15 @@ class Runtime:
         self.difference: Difference | None = None
         self.machine_status: Callable[[], MachineStatus] | None = None
         self.describe: Callable[[Status], Status] = lambda status: status
-        self.startup: dict[Step, Callable[[], bool]] = {
-            Step.CATCH_UP: lambda: math.isfinite(self._reads.fresh_at),
-            Step.PUBLISH: lambda: self._own is None or bool(self._publishing and self._publishing.done()),
-            Step.MOVE: lambda: not self._addresses.moved,
-            Step.PROMOTION: lambda: not self._changes.awaits_promotion(),
-        }
+        self.startup = startup = Startup()
+        startup.require(Step.CATCH_UP, lambda: math.isfinite(self._reads.fresh_at))
+        startup.require(
+            Step.PUBLISH, lambda: own is None or bool(self._publishing and self._publishing.done())
+        )
+        startup.require(Step.MOVE, lambda: not self._addresses.moved)
+        startup.require_for_health(
+            Step.PROMOTION, lambda: AWAITS_VOTE if self._changes.awaits_promotion() else ""
+        )
         self.is_watched: Callable[[], bool] = lambda: True
         self.on_overdue: Callable[[Any, Term], None] = lambda request, term: None
         self.explain_timeout: Callable[[], str] = lambda: ""
@@ -155,6 +155,7 @@ class Runtime:
         # These are created by `start`, around the recovered state:
         self._ready_loop: ReadyLoop | None = None
         self._changes: ChangeRequests
+        self._handovers: Handovers
         self._addresses: PeerAddresses
         self._moving: asyncio.Task[None] | None = None
         self._publishing: asyncio.Task[None] | None = None
@@ -307,6 +308,7 @@ class Runtime:
         number = host.random.getrandbits(48)
         self._changes = ChangeRequests(raft, host, self._conditions, number, self.removed, self._peers)
         self._changes.explain_timeout = lambda: self.explain_timeout()
+        self._handovers = Handovers(raft, host, self._transport, self._conditions, self._changes, self.jobs)
         self._addresses = PeerAddresses(raft, self._transport, group, self._peers, self._settled)
         self._transport.connection_observers.append(self._events.connection)
         self._applier = applier = Applier(
@@ -342,17 +344,10 @@ class Runtime:
         )
         return self._ready_loop
 
-    async def close(self, *, hand_over: bool = False) -> None:
-        """Stop the member. Pending requests fail with `Stopped`. The stored data is kept. Idempotent.
-
-        Args:
-            hand_over: if this member is the leader, transfer leadership first, so that the others need not
-                wait for an election timeout.
-        """
+    async def close(self) -> None:
+        """Stop the member. Pending requests fail with `Stopped`. The stored data is kept. Idempotent."""
         if self._closed:
             return
-        if hand_over and self._ready_loop is not None and not self.failed.done():
-            await self.hand_over()
         self._closed = True
         self._conditions.close()
         if self._ready_loop is not None:
@@ -593,11 +588,7 @@ class Runtime:
         seconds = self._seconds(timeout)
         if self.node_id not in (*change.remove, *change.demote) or self.raft.alone:
             return await self._changes.change(change, seconds)
-        return await self._after_jobs(
-            partial(self._changes.check_change, change, seconds),
-            partial(self._changes.change, change),
-            seconds,
-        )
+        return await self._handovers.change(change, seconds)
 
     async def transfer_leadership(self, target: NodeId = NOBODY, timeout: float | None = None) -> NodeId:
         """Transfer this member's leadership (3.10), and return the new leader.
@@ -616,15 +607,7 @@ class Runtime:
             Stopped: the member is not running.
         """
         self._running()
-        seconds = self._seconds(timeout)
-
-        async def check() -> None:
-            await self._hear_from_voters()
-            self._changes.check_transfer(target, self._disconnected())
-
-        return await self._after_jobs(
-            check, lambda left: self._changes.transfer(target, left, self._disconnected()), seconds
-        )
+        return await self._handovers.transfer(target, self._seconds(timeout))
 
     async def hand_over(self, timeout: float | None = None) -> NodeId:
         """Before a shutdown, transfer leadership to the most up-to-date voter, if this member leads.
@@ -636,69 +619,12 @@ class Runtime:
         Returns:
             The new leader; 0 if this member did not lead, or no member took over.
         """
-        seconds = _HANDOVER_TIMEOUTS * self._config.election_timeout if timeout is None else timeout
-        if self._ready_loop is None:
+        if self._ready_loop is None or self._closed or self.failed.done():
             return NOBODY
-        await self._log_time(seconds)
-        with suppress(Stopped):
-            async with self._handing_over(self.limits.request_timeout):
-                return await self._changes.hand_over(seconds, self._disconnected)
-        return NOBODY
-
-    async def _after_jobs(
-        self, check: Callable[[], Awaitable[None]], hand_over: Callable[[float], Awaitable[R]], seconds: float
-    ) -> R:
-        """Stop the leader's jobs, and then call `hand_over` with the seconds that are left.
-
-        Args:
-            check: raises if the handover would be refused anyway, which must not interrupt the jobs.
-        """
-        if not (self.jobs.are_running and self.role is Role.LEADER):
-            async with self._handing_over(seconds):
-                return await hand_over(seconds)
-        await check()
-        deadline = self._clock() + seconds
-
-        async def stop_and_hand_over() -> R:
-            async with self._handing_over(seconds):
-                # Even a job that has used up the timeout must not have been stopped in vain.
-                needed = min(_HANDOVER_TIMEOUTS * self._config.election_timeout, seconds)
-                return await hand_over(max(deadline - self._clock(), needed))
-
-        return await self.jobs.outliving_job(stop_and_hand_over())
-
-    @asynccontextmanager
-    async def _handing_over(self, seconds: float) -> AsyncIterator[None]:
-        """Keep the leader's jobs stopped in a block, after waiting up to `seconds` for them."""
-        had_jobs = self.jobs.are_running
-        async with self.jobs.stopped(seconds if self.role is Role.LEADER else 0.0):
-            if had_jobs:
-                await self._hear_from_voters()
-            yield
-
-    async def _hear_from_voters(self) -> None:
-        """Wait briefly for the followers' replies, all of which are outdated if a job has held the GIL."""
-        raft = self.raft
-
-        def have_replied() -> bool:
-            since = self._clock() - self._config.election_timeout / 2
-            awaited = {*raft.other_voters} - {*self._disconnected()}
-            return all(each.heard_at > since for peer, each in raft.progress.items() if peer in awaited)
-
-        with suppress(TimeoutError):
-            await self._conditions.until(have_replied, self._config.election_timeout)
+        return await self._handovers.before_shutdown(timeout, self.limits.request_timeout)
 
     def _follow_priorities(self) -> None:
         self._following_priorities = self.spawn(follow_priorities(self.raft, self.transfer_leadership))
-
-    async def _log_time(self, seconds: float) -> None:
-        """Store the cluster time if there is no other voter that would remember it."""
-        raft = self.raft
-        if raft.alone and not (self._closed or self.failed.done()) and raft.log_time(self._clock()):
-            self._wake()
-            index = raft.log.last_index
-            with suppress(TimeoutError, Stopped):
-                await self._conditions.until(lambda: raft.commit_index >= index, seconds)
 
     # ---- For the services on top of a member
 
@@ -798,10 +724,10 @@ class Runtime:
             removed=self.removed.done(),
             cluster_id=hexadecimal(self.cluster_id),
             difference=self.difference,
-            starting=tuple(step.value for step, is_finished in self.startup.items() if not is_finished()),
+            starting=self.startup.unfinished(),
             machine=None if self.machine_status is None else self.machine_status(),
         )
-        status = self.describe(status)
+        status = self.describe(msgspec.structs.replace(status, unready=self.startup.health_problem()))
         if self._is_paused():
             status = msgspec.structs.replace(status, waiting=self._paused)
         failure = self._failure()
@@ -870,13 +796,6 @@ class Runtime:
     def forwards_slowly(self) -> bool:
         """Whether commands keep waiting for the link to the leader, as they would not elsewhere."""
         return self.raft.slow_forwarding.persists(self._clock())
-
-    def _disconnected(self) -> list[NodeId]:
-        """Return the disconnected members.
-
-        The Raft core would only notice their absence after an election timeout.
-        """
-        return [peer for peer, status in self._transport.peer_status().items() if not status.connected]
 
     def is_connected(self, member: NodeId) -> bool:
         """Return whether there is a connection to another member."""

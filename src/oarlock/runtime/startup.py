@@ -1,16 +1,18 @@
 """The steps that a member completes in the background after its start, and when a cluster has completed all.
 
-A member may serve clients before these steps are finished. Each component registers its step in
+A member may serve clients before these steps are finished. Each component registers its conditions in
 `Runtime.startup`, and `Status.starting` lists the unfinished ones. A step that involves other members is
 unfinished again while one of them starts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from enum import StrEnum
 
 from oarlock.runtime.status import ConfigurationStatus, Status
+
+AWAITS_VOTE = "this member is waiting to become a voter: do not stop another member yet"
 
 
 class Step(StrEnum):
@@ -38,6 +40,38 @@ class Step(StrEnum):
     """Commit the feature level and, after a restore, the epoch."""
     CLIENTS = "clients"
     """Confirm the quorum, and accept remote clients."""
+
+
+class Startup:
+    """The conditions of one member's startup steps. A step is finished while all its conditions are met."""
+
+    def __init__(self) -> None:
+        self._conditions: dict[Step, list[Callable[[], bool]]] = {}
+        self._health_problems: list[Callable[[], str]] = []
+
+    def require(self, step: Step, is_met: Callable[[], bool]) -> None:
+        """Add a condition to a step."""
+        self._conditions.setdefault(step, []).append(is_met)
+
+    def require_for_health(self, step: Step, problem: Callable[[], str]) -> None:
+        """Add a condition without which a `Replica` is not healthy either.
+
+        Args:
+            problem: returns the reason that `health()` gives, or "" if the condition is met.
+        """
+        self.require(step, lambda: not problem())
+        self._health_problems.append(problem)
+
+    def is_finished(self, step: Step) -> bool:
+        return all(is_met() for is_met in self._conditions.get(step, ()))
+
+    def unfinished(self) -> tuple[str, ...]:
+        """Return the names of the unfinished steps."""
+        return tuple(step.value for step in self._conditions if not self.is_finished(step))
+
+    def health_problem(self) -> str:
+        """Return the reason of the first unmet condition for health, or ""."""
+        return next(filter(None, (problem() for problem in self._health_problems)), "")
 
 
 def unfinished(statuses: Collection[Status]) -> list[str]:

@@ -434,6 +434,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """What the member is waiting for before it can participate in its cluster; otherwise ""."""
     starting: tuple[str, ...] = ()
     """The unfinished startup steps: see `oarlock.runtime.startup`. Releases before 0.4 list none."""
+    unready: str = ""
+    """Why one of those steps keeps a `Replica` from being healthy, or ""."""
     history: HistoryStatus | None = None
     conflicts: tuple[HistoryConflict, ...] = ()
     quarantined: tuple[QuarantineStatus, ...] = ()

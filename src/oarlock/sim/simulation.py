@@ -127,7 +127,7 @@ def _is_still_joining(member: SimMember) -> bool:
         return False
     configuration = member.runtime and member.runtime.committed_configuration
     if member.runtime and configuration and member.runtime.leader_id and member.id in configuration.learners:
-        return not member.runtime.startup[Step.PROMOTION]()
+        return not member.runtime.startup.is_finished(Step.PROMOTION)
     return member.id == member.number
 
 

@@ -65,7 +65,7 @@ class Frontend:
         self._rollout = rollout
         self._loop = asyncio.get_running_loop()
         self._prepared = asyncio.Event()
-        runtime.startup[Step.FEATURE_LEVEL] = self._prepared.is_set
+        runtime.startup.require(Step.FEATURE_LEVEL, self._prepared.is_set)
         self._probing: deque[asyncio.Event] = deque()
         """The commands that wait for a probe or behind one. The event of the first is set."""
         commands = machine.commands

@@ -119,7 +119,7 @@ class RemoteService(Service):
         self._loop = asyncio.get_running_loop()
         self._problem = "it has not reached a quorum yet"
         self._has_served = False
-        frontend.runtime.startup[Step.CLIENTS] = lambda: self._has_served
+        frontend.runtime.startup.require(Step.CLIENTS, lambda: self._has_served)
         self._urls: dict[NodeId, str] = {}
         self._greeting: dict[Connection, asyncio.TimerHandle] = {}
         self._tokens: dict[Connection, tuple[bytes, bool]] = {}

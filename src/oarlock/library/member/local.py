@@ -139,7 +139,7 @@ class LocalAccess(MemberAccess):
                 self._machine.reset()  # It has loaded a snapshot of the data that is now quarantined.
                 runtime = await self._open(parts)
             self._machine.on_failure = FailureLog(lambda: self._components.machine.replay.last).note
-            runtime.startup[Step.OPEN] = lambda: self._runtime is not None
+            runtime.startup.require(Step.OPEN, lambda: self._runtime is not None)
             components = self._components
             await components.start(
                 runtime,
@@ -191,7 +191,7 @@ class LocalAccess(MemberAccess):
             self._starting.cancel()  # The startup may wait for other members indefinitely.
             await asyncio.wait([self._starting])
         closing = self._parts.aclose()
-        await (closing if self._runtime is None else self._runtime.jobs.outliving_job(closing))
+        await (closing if self._runtime is None else self._runtime.jobs.run_detached(closing))
 
     @property
     def failed(self) -> asyncio.Future[BaseException]:
