@@ -87,7 +87,7 @@ class PeerCode:
         self._ticks_with_quorum = 0
         self.known = self.uniform = False
         subscribe(runtime, CodeReport, self._receive)
-        runtime.startup[Step.CLASSES] = self._knows_all
+        runtime.startup.require(Step.CLASSES, self._knows_all)
         self._update()
 
     async def run(self) -> None:
