@@ -4,6 +4,7 @@ import asyncio
 import random
 import threading
 import time
+from asyncio import ensure_future
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -96,6 +97,61 @@ async def test_a_plain_function_may_return_any_awaitable(alone, recipe):
         lambda _: asyncio.gather(*(alone.submit(Counter.add, n) for n in amounts))
     )
     assert results == [13, 33]
+
+
+async def test_a_function_that_calls_asyncio_runs_on_the_loop(alone):
+    loop = asyncio.get_running_loop()
+
+    def qualified(_):
+        return asyncio.create_task(asyncio.sleep(0, 5))
+
+    def imported(_):
+        return ensure_future(asyncio.sleep(0, 5))
+
+    def executor(_):
+        return asyncio.get_event_loop().run_in_executor(None, int, "5")
+
+    for job in (qualified, imported, executor):
+        assert await alone.leadership().run(job) == 5
+    thread = await alone.leadership().run(lambda _: loop.create_task(asyncio.sleep(0, threading.get_ident())))
+    assert thread == threading.get_ident()
+
+
+class Board(oarlock.StateMachine):
+    tasks: int = 0
+
+    @oarlock.command
+    def create_task(self) -> int:
+        self.tasks += 1
+        return self.tasks
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+async def test_a_blocking_job_may_submit_a_command_with_a_name_from_asyncio(team, recipe):
+    loop, board = asyncio.get_running_loop(), Board()
+
+    def wait(future):
+        assert threading.current_thread() is not threading.main_thread(), "this would deadlock the member"
+        return future.result()
+
+    def submit(command):
+        return wait(asyncio.run_coroutine_threadsafe(replica.submit(command), loop))
+
+    def unbound(_):
+        return wait(asyncio.run_coroutine_threadsafe(replica.submit(Board.create_task), loop))
+
+    def bound(_):
+        return wait(asyncio.run_coroutine_threadsafe(replica.submit(board.create_task), loop))
+
+    jobs = [
+        unbound,
+        bound,
+        lambda _: submit(Board.create_task),
+        lambda _: wait(asyncio.run_coroutine_threadsafe(replica.submit(board.create_task), loop)),
+    ]
+    place = {"name": "a", "data_dir": None, "initial_cluster": {"a": team.peers["a"]}}
+    async with oarlock.Replica(board, **place, request_timeout=PATIENCE) as replica:
+        assert [await recipe(replica).run(job) for job in jobs] == [1, 2, 3, 4]
 
 
 @pytest.mark.parametrize("recipe", RECIPES)

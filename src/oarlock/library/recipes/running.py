@@ -9,7 +9,8 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from types import FunctionType
+from typing import Any, cast
 
 from oarlock.errors import (
     Busy,
@@ -22,6 +23,7 @@ from oarlock.errors import (
 )
 from oarlock.host.concurrency.callbacks import call_async, is_async, require_runnable
 from oarlock.host.concurrency.threads import is_blocking, start_thread
+from oarlock.machine.snapshots.uses import attributes_of, loads_of
 
 _log = logging.getLogger("oarlock.library")
 
@@ -56,7 +58,19 @@ def _belongs_on_loop(job: Callable[..., Any]) -> bool:
     code = getattr(job, "__code__", None)
     if code is None or _NEEDING_THE_LOOP.isdisjoint(code.co_names):
         return False
-    return code.co_name == "<lambda>" or "asyncio" in code.co_names
+    if attributes_of(code, "asyncio") & {*_NEEDING_THE_LOOP, "get_event_loop"}:
+        return True
+    # The application may use these names, too: a blocking job may submit `Board.create_task`.
+    values = list(loads_of(cast(FunctionType, job), _NEEDING_THE_LOOP))
+    if any(map(_is_from_asyncio, values)):
+        return "run_until_complete" not in code.co_names
+    # In a lambda, the unknown owner of such a method is usually a loop or a task group.
+    waits_for_loop = "run_coroutine_threadsafe" in code.co_names
+    return code.co_name == "<lambda>" and None in values and not waits_for_loop
+
+
+def _is_from_asyncio(function: object) -> bool:
+    return str(getattr(function, "__module__", "")).partition(".")[0] in ("asyncio", "_asyncio")
 
 
 async def _call_in_thread(function: Callable[[], Any], on_cancel: Callable[[], None]) -> Any:

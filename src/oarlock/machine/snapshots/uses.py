@@ -10,8 +10,9 @@ import builtins
 import dis
 import enum
 from collections import Counter, OrderedDict, deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from functools import lru_cache
+from itertools import pairwise
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
@@ -97,6 +98,22 @@ def names_in(code: CodeType) -> set[str]:
         if step.argval == "getattr":
             names.add(_literal_of(_Place(steps, number)) or "getattr")
     return names
+
+
+def loads_of(function: FunctionType, names: Container[str]) -> Iterator[Any]:
+    """Yield the value of each global or attribute with one of these names, or None where it is unknown."""
+    steps = steps_of(function.__code__)
+    for number, step in enumerate(steps):
+        if step.opname in _LOADS and step.argval in names:
+            yield _global_value(_Place(steps, number), function.__globals__)
+
+
+def attributes_of(code: CodeType, variable: str) -> set[str]:
+    """Return the attributes that a function loads directly from a local or global variable."""
+    pairs = pairwise(steps_of(code))
+    return {
+        load.argval for owner, load in pairs if load.opname in _ATTRIBUTE_LOADS and owner.argval == variable
+    }
 
 
 def _literal_of(function: _Place) -> str | None:
