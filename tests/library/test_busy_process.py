@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from oarlock.server.processes import PortReservation
-from tests.older_release import RELEASE, environment_of
+from tests.older_release import RELEASE_0_5, environment_of
 from tests.polling import insist
 
 MEMBER = """
@@ -38,11 +38,11 @@ asyncio.run(main(*sys.argv[1:]))
     ("way", "release"),
     [
         *(pytest.param(way, None, marks=pytest.mark.processes) for way in ("blocking", "to_thread", "lock")),
-        pytest.param("blocking", RELEASE, marks=pytest.mark.peers),
+        pytest.param("blocking", RELEASE_0_5, marks=pytest.mark.peers),
     ],
 )
 def test_a_job_that_holds_the_gil_finishes(tmp_path, tmp_path_factory, way, release):
-    """The third member may be of the previous release."""
+    """The third member may be of 0.5, which does not tell a busy leader from a dead one."""
     output = tmp_path / "output"
     with closing(PortReservation()) as ports, output.open("a") as file, ExitStack() as stack:
         peers = ",".join(f"{name}=http://127.0.0.1:{ports.take()}" for name in "abc")

@@ -27,7 +27,7 @@ from oarlock.storage import space
 from oarlock.sync import Replica, connect
 from tests.crash_images import copy_running
 from tests.library.stores import Store, StoreWithClock, StoreWithFee, StoreWithMore, StoreWithPrices
-from tests.older_release import RELEASE, environment_of
+from tests.older_release import RELEASE_0_5, environment_of
 from tests.polling import PATIENCE, insist
 
 pytestmark = pytest.mark.slow
@@ -303,7 +303,7 @@ def test_0_5_opens_a_directory_with_an_archive_and_leaves_a_gap(
     archived = sorted(data.glob("archive/*"))
     done = subprocess.run(
         [sys.executable, "-c", OLD_MEMBER, data, f"a={url}"],
-        env=os.environ | environment_of(RELEASE, tmp_path_factory),
+        env=os.environ | environment_of(RELEASE_0_5, tmp_path_factory),
         cwd=Path(__file__).parent,
         capture_output=True,
         text=True,
