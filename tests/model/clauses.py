@@ -75,6 +75,10 @@ _same, _caller, _peer, _heard, _redundant = (
 )
 _initial = MemberInstance._initial_configuration
 
+COMPARES_ENTRIES = Clause(
+    "another entry at the mark is stale", rules.is_stale, "bool(mark.entry_term)", "False"
+)
+
 NEEDED = {
     Clause("histories are compared", rules.relation, "not _same_history(own, peer, known)", "False"): (
         "late volumes",
@@ -181,7 +185,7 @@ NEEDED = {
         "stale follower",
         SERVES,
     ),
-    Clause("another entry at the mark is stale", rules.is_stale, "bool(mark.entry_term)", "False"): (
+    COMPARES_ENTRIES: (
         "stale tail",
         SERVES,
     ),
@@ -253,6 +257,18 @@ NEEDED = {
     Clause("an empty member yields only to committed entries", _peer, " and theirs.landmarks:", ":"): (
         "interrupted bootstrap",
         NOT_LOST,
+    ),
+    Clause("an empty member yields", _peer, "own.empty and theirs.landmarks", "False"): (
+        "moved cluster",
+        HEALS,
+    ),
+    Clause("a recovery alone displaces nobody", _peer, " and added and isolated and loses_nothing", ""): (
+        "new member beside a recovery",
+        KEEPS_ID,
+    ),
+    Clause("suspect data is kept", quarantine.move_to_quarantine, "_is_blank(extent) or", "True or"): (
+        "fork and damage",
+        KEPT,
     ),
     Clause("a superseded member yields", _peer, "supersedes(theirs, own.history)", "False"): (
         "recover, upgraded",

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import os
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager, closing, nullcontext, suppress
 from pathlib import Path
 from random import Random
@@ -48,7 +48,6 @@ from oarlock.wire.handshake import History, JoinResponse
 from tests.model.handshake import configuration_of, place_at, running, urls_at
 from tests.model.world import Config, Lost, cluster_id_of
 
-Rules = Mapping[str, object]
 _PATH = Path(os.devnull) / "data"
 """The product looks for `kv/` on the real file system, where this path cannot exist."""
 _ATTEMPTS = 3
@@ -167,9 +166,7 @@ class Examined(NamedTuple):
     has_identity: bool
 
 
-def examine(
-    rules: Rules, has_identity: bool, lost: Lost | None, moving: bool, position: LogPosition | None
-) -> Examined:
+def examine(has_identity: bool, lost: Lost | None, moving: bool, position: LogPosition | None) -> Examined:
     """Return what a member that has had peers finds before it opens its directory.
 
     Args:
@@ -190,7 +187,7 @@ def examine(
     elif lost:
         store_suspicion(files, _PATH, _suspicion(lost))
     member = _Node(files, position)
-    with running(rules):
+    with running():
         found = _run(member._examine(_PATH))
     return Examined(found and found.cause, member.stored(), "IDENTITY" in files.list_dir(_PATH))
 
@@ -209,7 +206,7 @@ def identify(stored: MemberIds | None, founders: frozenset[int], place: int) -> 
     return member.identity if member.identity.member_id else None
 
 
-def fail(rules: Rules, lost: Lost, can_reopen: bool, killed: bool) -> tuple[Lost | None, bool]:
+def fail(lost: Lost, can_reopen: bool, killed: bool) -> tuple[Lost | None, bool]:
     """Return what a member stores when its data becomes suspect, and whether its process ends.
 
     Args:
@@ -217,7 +214,7 @@ def fail(rules: Rules, lost: Lost, can_reopen: bool, killed: bool) -> tuple[Lost
     """
     member, error = _Node(_files(None), can_reopen=can_reopen), SuspectDataError(_suspicion(lost))
     member.instance = SimpleNamespace(machine=SimpleNamespace(applied_index=lost.applied))
-    with running(rules), suppress(DataLost):
+    with running(), suppress(DataLost):
         if killed:
             member._remember_failure(SimpleNamespace(cancelled=lambda: False, result=lambda: error))
         else:
@@ -248,7 +245,7 @@ class Round(NamedTuple):
     """Whether the file LOST outlasts the round."""
 
 
-def ask_in_vain(rules: Rules, cause: LossCause | None, auto_replace: bool, full: bool) -> Round:
+def ask_in_vain(cause: LossCause | None, auto_replace: bool, full: bool) -> Round:
     """Return what a suspect member requests, or one with `--join` and no directory if `cause` is None."""
     files, request = _files(History(1)), {}
     write_file(files, _PATH / "wal", "log", History(1))
@@ -260,7 +257,7 @@ def ask_in_vain(rules: Rules, cause: LossCause | None, auto_replace: bool, full:
         raise TimeoutError
 
     member = _Node(files, auto_replace=auto_replace)
-    with running(rules), patch.object(node, "ask_to_join", ask_to_join):
+    with running(), patch.object(node, "ask_to_join", ask_to_join):
         if cause:
             _run(member._seek_replacement(_PATH, suspicion, 0))
         else:
@@ -300,7 +297,7 @@ def wait(cause: LossCause | None, stored: bool, knows_peers: bool, reply: type[E
         raise reply("")
 
     member._examine = examine
-    with running({}) as loop, patch.object(node, "ask_to_join", ask_to_join):
+    with running() as loop, patch.object(node, "ask_to_join", ask_to_join):
         loop.sleeps = _ATTEMPTS
         try:
             with suppress(InterruptedError, TimeoutError):
@@ -459,7 +456,7 @@ def obeys_force_flag(
     environment = Environment(
         make_transport=None, files=files, host=lambda: SimpleNamespace(in_thread=in_thread)
     )
-    with running({}), patch.multiple(force_flag, _probe=probe, to_completion=lambda work: work):
+    with running(), patch.multiple(force_flag, _probe=probe, to_completion=lambda work: work):
         _run(force_flag.apply_force_flag(_PATH, environment))
     return force_new_cluster.begin_new_cluster in called
 
@@ -499,7 +496,7 @@ def recover(
         random = SimpleNamespace(getrandbits=lambda bits, number=cluster_id: number)
         with suppress(StorageError), locked(dying, _PATH) as opened:
             force_new_cluster.begin_new_cluster(dying, opened, random, now, urls)
-    with running({}):
+    with running():
         _run(_Node(files)._examine(_PATH))
     cluster_id = DataDir.identity(_PATH, files).ids[0]
     stored = read_history(files, _PATH, member, cluster_id) or History(cluster_id)
@@ -559,7 +556,7 @@ def stops_for_mount() -> bool:
         runtime=SimpleNamespace(leave=errors.append),
         _environment=SimpleNamespace(host=lambda: SimpleNamespace(in_thread=in_thread)),
     )
-    with running({}) as loop, suppress(TimeoutError):
+    with running() as loop, suppress(TimeoutError):
         loop.sleeps = 1
         _run(MemberInstance._watch_mount(instance, SimpleNamespace(check_in_place=None), _PATH))
     return bool(errors)
@@ -604,7 +601,7 @@ def sweeps(cause: LossCause, extent: LogExtent | None, history: History, leader:
         _files=None,
         _quarantines=dict(found),
     )
-    with running({}) as loop, suppress(TimeoutError):
+    with running() as loop, suppress(TimeoutError):
         loop.sleeps = 1
         _run(MemberInstance._sweep(instance, _PATH))
     return quarantine.delete in called

@@ -128,10 +128,8 @@ class Loop:
 
 
 @contextmanager
-def running(earlier_rules: Mapping[str, object]) -> Iterator[Loop]:
-    """Provide a loop, and replace functions of `rules` by those of an earlier release."""
-    today = {name: getattr(rules, name) for name in earlier_rules}
-    vars(rules).update(earlier_rules)
+def running() -> Iterator[Loop]:
+    """Provide a loop, and silence the log."""
     asyncio._set_running_loop(loop := Loop())
     _log.disabled = True
     try:
@@ -139,7 +137,6 @@ def running(earlier_rules: Mapping[str, object]) -> Iterator[Loop]:
     finally:
         _log.disabled = False
         asyncio._set_running_loop(None)
-        vars(rules).update(today)
 
 
 def answer_join(
@@ -177,7 +174,7 @@ def answer_join(
         change_membership=change_membership,
     )
     handler = JoinHandler(runtime, lambda learner: has_started, lambda: history)
-    with running({}) as loop:
+    with running() as loop:
         loop.runs_tasks = True
         answer = handler.answer(join)
         if isinstance(answer, HelloRejected):

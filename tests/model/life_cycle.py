@@ -104,11 +104,9 @@ class LifeCycle:
         checks: the properties to check; by default all that the scenario does not waive.
     """
 
-    def __init__(
-        self, scenario: Scenario, members: type[Members] = Members, checks: Collection[str] | None = None
-    ) -> None:
+    def __init__(self, scenario: Scenario, checks: Collection[str] | None = None) -> None:
         self._scenario = scenario
-        self._members = members(
+        self._members = Members(
             scenario.compacts, scenario.replicas, scenario.killed, scenario.needs_addresses
         )
         self._checks = set(properties.ALL) - set(scenario.waived) if checks is None else set(checks)
@@ -371,7 +369,7 @@ class LifeCycle:
                 yield f"{NAMES[member.place]} fails a check{_news(world, after)}", after
 
     def _examines_again(self, member: Member) -> bool:
-        if member.state is not State.SUSPECT or member.cause in self._members.lasting:
+        if member.state is not State.SUSPECT:
             return False
         stored = bool(member.disk and member.disk.lost)
         return self._members.wait(member.cause, stored, True, ConnectionError) is not Wait.LASTS
@@ -578,7 +576,7 @@ class LifeCycle:
         caller, listener, welcome, extends_log = self._members.dial(
             caller, listener, to, calling, listening._replace(twin=twin)
         )
-        if twin and (welcome or self._members.rejection_cuts_member):
+        if twin and welcome:
             world = self._violate(world, properties.CONNECTED)
         world = world.put(caller, listener)
         if theirs.history.parent[0] == ours.history.cluster_id and caller in world.leaders():
@@ -710,7 +708,7 @@ class LifeCycle:
                 yield f"{name} replicates to {NAMES[each.place]}{_news(world, after)}", after
         if disk.applied != disk.log:
             return
-        if self._members.names_histories and not config.history:
+        if not config.history:
             drawn, peers = world.drawn + 1, _connected(world, leader)
             if named := self._members.choose_history_id(disk.history, config, disk.member, peers, drawn):
                 for via, after in self._change(world.but(drawn=drawn), place, config.but(history=named)):
@@ -959,7 +957,6 @@ class LifeCycle:
         log = (Entry(1, 1, 2, config), Entry(2, 1, 2, config))
         cluster_id = RESTORED + token + len(config.voters)
         history, forced = self._members.restore(cluster_id, member, incarnation, world.now)
-        forced = forced and self._members.restore_disarms_flag
         disk = Disk(member, history, Wal(1, 0, log, member), log, forced=forced)
         return world.put(Member(place, disk.but(born=incarnation, settled=None)))
 
@@ -986,7 +983,7 @@ class LifeCycle:
     ) -> World | None:
         """Run `oarlock member recover`: see `force_new_cluster.begin_new_cluster`."""
         disk = world.members[place].disk
-        if disk is None or not disk.log or not (_others(disk) or self._members.recovers_sole_member):
+        if disk is None or not disk.log:
             return None
         running = frozenset(each for each in _others(disk) if world.members[each].listens)
         if not self._members.begins_recovery(disk.member, disk.config, force, running):

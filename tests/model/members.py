@@ -6,9 +6,9 @@ calls they mirror. They are pure, so each `Members` object remembers their resul
 
 from __future__ import annotations
 
-from functools import cache, partial
+from functools import cache
 from itertools import pairwise
-from types import MappingProxyType, SimpleNamespace
+from types import SimpleNamespace
 
 from msgspec.structs import replace
 
@@ -161,21 +161,12 @@ class Members:
         needs_addresses: whether the file LOST keeps addresses.
     """
 
-    names_histories = True
-    restore_disarms_flag = True
-    recovers_sole_member = True
-    rejection_cuts_member = False
-    lasting: tuple[LossCause, ...] = ()
-    """The suspicions that only a restart examines again."""
-    directory_rules: directory.Rules = MappingProxyType({})
-    """The functions of `rules` that differ from today's, outside handshakes."""
-
     def __init__(self, compacts: bool, replicas: bool, killed: bool, needs_addresses: bool) -> None:
         self._needs_addresses = needs_addresses
         self._killed = killed
-        self._examine = cache(partial(directory.examine, self.directory_rules))
-        self._fail = cache(partial(directory.fail, self.directory_rules))
-        self.ask_in_vain = cache(partial(directory.ask_in_vain, self.directory_rules))
+        self._examine = cache(directory.examine)
+        self._fail = cache(directory.fail)
+        self.ask_in_vain = cache(directory.ask_in_vain)
         for name in _ON_FILES:
             setattr(self, name, cache(getattr(directory, name)))
         self.compacts = compacts
@@ -299,7 +290,7 @@ class Members:
             return member, ()
         member = member.but(disk=disk.but(applied=disk.log[:index]))
         peers = {place: self.history(disk.history, theirs) for place, theirs in member.ahead}
-        with running({}):
+        with running():
             process = self._process(member, Context())
             forks = process.commit(peers)
         ahead = tuple(each for each in member.ahead if each[0] not in forks and len(each[1]) > index)
@@ -354,7 +345,7 @@ class Members:
         """
         own = caller.disk.member
         urls = urls_at(caller.place if calling.moved else caller.disk.config.address(own))
-        with running(self.earlier_rules(caller.disk, listener.disk, calling, listening)):
+        with running():
             dialer, dialed = self._process(caller, calling), self._process(listener, listening)
             answer = dialer.dial(dialed, to, urls)
         caller, listener = self._after(dialer, listener, to), self._after(dialed, caller, own)
@@ -365,20 +356,20 @@ class Members:
         """Return whether a member with data waits for a peer that it can reach, before it participates."""
         log = (Entry(1, 1, 1, Config(frozenset({1, 2}))),)
         member = Member(0, Disk(1, History(1), Wal(2, 0, log), log))
-        with running({}):
+        with running():
             return self._process(member, Context(skips_check=skips_check, silent=2)).admission.waits
 
     def is_held(self, member: Member, peer: Member, to: int, reached: int) -> bool:
         """Return whether the answer of this peer delays a member's start."""
         calling = Context(reached=reached)
-        with running(self.earlier_rules(member.disk, peer.disk, calling, Context())):
+        with running():
             own, theirs = self._process(member, calling), self._process(peer, Context())
             own.dial(theirs, to, urls_at(member.place))
             return own.admission._is_held()
 
     def miss(self, member: Member, peer: int) -> Member:
         """Return a member that has found a fork, after it has failed to reach a peer."""
-        with running({}):
+        with running():
             process = self._process(member, Context())
             process.admission.unreachable(peer)
         after = process.member()
@@ -386,16 +377,12 @@ class Members:
 
     def outwait(self, member: Member) -> Member:
         """Return a member that is not admitted, after it has heard from a leader for a long time."""
-        with running({}) as loop:
+        with running() as loop:
             process = self._process(member, Context())
             for _ in range(int(GRACE_SECONDS) + 2):
                 process.admission.heard([AppendEntries(2, 0, member.disk.member, 0, 0, 0)])
                 loop.now += 1.0
         return self.suspect(member, process.suspicion.cause) if process.suspicion else member
-
-    def earlier_rules(self, caller: Disk, listener: Disk, calling: Context, listening: Context) -> dict:
-        """Return the functions of `rules` that differ from today's, for a handshake between these two."""
-        return {}
 
     def _process(self, member: Member, context: Context) -> Process:
         disk = member.disk
@@ -458,7 +445,7 @@ class Members:
         try:
             follower = self._append(follower, log, len(committed))
         except LogForked as error:
-            with running({}):
+            with running():
                 process = self._process(follower.but(role=Role.FOLLOWER), Context())
                 process.admission.forked(sender, error)
             return leader, process.member().but(met_rival=_have_rival_leaders(disk.log, log)), False

@@ -116,7 +116,7 @@ class Joins:
         )
         handler = JoinHandler(runtime, lambda learner: False, lambda: History(1), Callers.AUTHENTICATED)
         join = Join(1, 1, urls_at(1), "b", 100 + state.process, newcomer=newcomer_id(state.process))
-        with running({}) as loop:
+        with running() as loop:
             loop.runs_tasks = True
             handler.answer(join)
             answer = handler.answer(join)  # The first request may only have begun a read barrier.

@@ -1,28 +1,17 @@
-"""The life cycle has its properties in each scenario, and the rules of earlier releases do not."""
+"""The life cycle has its properties in each scenario."""
 
 from __future__ import annotations
 
 import pytest
 
+from tests.model.clauses import COMPARES_ENTRIES
 from tests.model.explorer import explore
 from tests.model.life_cycle import SETTLE, LifeCycle, Scenario
 from tests.model.properties import (
-    CONFINED,
-    CONNECTED,
-    HEALS,
-    KEEPS_ID,
-    KEEPS_SERVING,
-    KEPT,
-    ONE_CLUSTER,
     ONE_LOG,
-    PASSES,
-    SEPARATE,
-    SERVES,
-    YIELDS,
 )
-from tests.model.release_0_1 import OldMembers
-from tests.model.release_0_2 import PreviousMembers
 from tests.model.scenarios import SCENARIOS
+from tests.raft.mutation import broken
 
 
 @pytest.mark.slow
@@ -43,83 +32,6 @@ def test_a_scenario_only_waives_what_does_not_hold(name: str, waived: str) -> No
     assert explore(LifeCycle(SCENARIOS[name], checks=[waived])).violation == waived
 
 
-_FAULTS = {
-    "late volumes erase the real data": (
-        SCENARIOS["late volumes, second cluster"],
-        KEPT,
-        ("mount: ", "is suspect (stale)", "replaces", "replaces", "replaces"),
-    ),
-    "late volumes splice two logs": (SCENARIOS["late volumes"], SEPARATE, ("unmount: abc", "mount: ")),
-    "a sole founder stays apart after its second loss": (
-        SCENARIOS["sole founder"],
-        ONE_CLUSTER,
-        ("wipe: a", "replaces a", "wipe: a"),
-    ),
-    "an old member disables a restored cluster": (
-        SCENARIOS["restore beside an old member"],
-        SERVES,
-        ("crash: bc",),
-    ),
-    "late logs keep the cluster down": (
-        SCENARIOS["late logs"],
-        SERVES,
-        ("is suspect (unreadable)", "mount log"),
-    ),
-    "a bug counts as damage": (
-        Scenario({"install bug": 1}, {"install bug": "abc"}),
-        SERVES,
-        ("install bug", "is suspect (diverged)", "fix bug"),
-    ),
-    "a copy with a longer tail passes": (
-        SCENARIOS["stale tail"],
-        ONE_LOG,
-        ("copy: a", "b replicates to a", "roll back: a", "elects a in term 4"),
-    ),
-    "a copy without the vote passes": (
-        SCENARIOS["stale vote"],
-        ONE_LOG,
-        ("a elects b in term 3", "roll back: a", "a elects c in term 3"),
-    ),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("fault", _FAULTS)
-def test_the_faults_of_release_0_1_are_found(fault: str) -> None:
-    scenario, violated, story = _FAULTS[fault]
-    result = explore(LifeCycle(scenario, OldMembers, checks=[violated]))
-    print(result)
-    assert result.violation == violated
-    steps = iter(result.trace)
-    assert all(any(part in step for step in steps) for part in story)
-
-
-@pytest.mark.parametrize(
-    ("name", "violated"),
-    [
-        ("founder at a new address", YIELDS),
-        ("restore with a new token", YIELDS),
-        ("restore by 0.1", YIELDS),
-        ("recover beside a majority", KEEPS_SERVING),
-        ("recover beside a majority", PASSES),
-        ("rehearsal", KEEPS_SERVING),
-        ("rehearsal beside a sole member", KEEPS_SERVING),
-        ("moved cluster", HEALS),
-        ("flags list the grown cluster", HEALS),
-        ("restore by 0.1", HEALS),
-        ("new member without existing", HEALS),
-        ("running copy", CONNECTED),
-        ("clone", CONFINED),
-        ("new member beside a recovery", KEEPS_ID),
-        ("forgotten removal", HEALS),
-    ],
-)
-def test_the_faults_of_release_0_2_are_found(name: str, violated: str) -> None:
-    result = explore(LifeCycle(SCENARIOS[name], PreviousMembers, checks=[violated]))
-    print(result)
-    assert result.violation == violated
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(("terms", "violation"), [(2, ""), (3, ONE_LOG)])
 def test_bounds_below_three_terms_miss_the_copy_with_a_longer_tail(terms: int, violation: str) -> None:
@@ -130,6 +42,7 @@ def test_bounds_below_three_terms_miss_the_copy_with_a_longer_tail(terms: int, v
         lagging=True,
         lone_terms=True,
     )
-    result = explore(LifeCycle(scenario, OldMembers, checks=[ONE_LOG]))
+    with broken(COMPARES_ENTRIES.removal):
+        result = explore(LifeCycle(scenario, checks=[ONE_LOG]))
     print(result)
     assert (result.violation, result.complete) == (violation, not violation)
