@@ -23,7 +23,6 @@ from oarlock.errors import (
 )
 from oarlock.host.concurrency.callbacks import call_async, is_async, require_runnable
 from oarlock.host.concurrency.threads import is_blocking, start_thread
-from oarlock.machine.snapshots.uses import attributes_of, loads_of
 
 _log = logging.getLogger("oarlock.library")
 
@@ -58,6 +57,9 @@ def _belongs_on_loop(job: Callable[..., Any]) -> bool:
     code = getattr(job, "__code__", None)
     if code is None or _NEEDING_THE_LOOP.isdisjoint(code.co_names):
         return False
+    # Few jobs get this far, and a client starts sooner without the analysis.
+    from oarlock.machine.snapshots.uses import attributes_of, loads_of
+
     if attributes_of(code, "asyncio") & {*_NEEDING_THE_LOOP, "get_event_loop"}:
         return True
     # The application may use these names, too: a blocking job may submit `Board.create_task`.
