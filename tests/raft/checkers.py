@@ -26,6 +26,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from oarlock.errors import InvariantViolated
 from oarlock.raft.membership import decode_configuration
 from oarlock.raft.messages import (
     AppendEntries,
@@ -330,3 +331,25 @@ class Observer:
                 f"linearizability: a read at {member} is confirmed at index {index}, but {committed_before} "
                 "was committed before it began"
             )
+
+
+def check_log(raft: Raft) -> None:
+    """Check the whole log, which is too slow to do after every step of a long run.
+
+    Raises:
+        InvariantViolated: the log or the configuration is inconsistent.
+    """
+    index, term = 0, 0
+    for entry in raft.log.slice(raft.log.first_index, raft.log.last_index):
+        if entry.index != index + 1 and index:
+            raise InvariantViolated(
+                f"member {raft.id:x} has indexes that are not consecutive ({entry.index} follows {index})"
+            )
+        if entry.term < term:
+            raise InvariantViolated(
+                f"member {raft.id:x} has a decreasing term in its log (index {entry.index})"
+            )
+        index, term = entry.index, entry.term
+    problem = raft.configuration.problem()
+    if raft.log.last_index and problem is not None:
+        raise InvariantViolated(f"member {raft.id:x} has an invalid configuration: {problem}")

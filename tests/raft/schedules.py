@@ -18,10 +18,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oarlock.raft import invariants
 from oarlock.raft.raft import Raft
 from tests.raft import trials
-from tests.raft.checkers import Violation
+from tests.raft.checkers import Violation, check_log
 from tests.raft.cluster import Cluster, Conditions, CoreFactory
 from tests.raft.profiles import PROFILES, Profile
 from tests.raft.storms import Storm
@@ -172,7 +171,7 @@ def verify(cluster: Cluster) -> None:
             raise Violation(
                 f"{member.id}'s state machine holds {member.machine.index} of {len(history)} entries"
             )
-        invariants.check_log(raft_of(member))
+        check_log(raft_of(member))
     for read in clients.waiting_reads():
         raise Violation(f"{read} was forgotten")
     for command, index in clients.acknowledged.items():

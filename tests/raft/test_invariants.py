@@ -13,6 +13,7 @@ from oarlock.raft.progress import ProgressState
 from oarlock.raft.raft import Raft
 from oarlock.raft.roles import Role
 from oarlock.raft.types import Configuration, Entry
+from tests.raft.checkers import check_log
 from tests.raft.stage import Stage
 
 
@@ -115,7 +116,7 @@ def test_an_impossible_state_is_detected(name: str) -> None:
     node_id, tamper, message = STATES[name]
     raft = cluster()[node_id]
     invariants.check(raft)
-    invariants.check_log(raft)
+    check_log(raft)
     tamper(raft)
     with pytest.raises(InvariantViolated, match=message):
         invariants.check(raft)
@@ -125,8 +126,8 @@ def test_a_log_with_a_gap_or_a_decreasing_term_is_detected() -> None:
     for wrong in (Entry(7, 2), Entry(3, 1)):
         raft = cluster()[2]
         raft.log._entries[2] = wrong
-        with pytest.raises(InvariantViolated, match=r"consecutive|never decrease"):
-            invariants.check_log(raft)
+        with pytest.raises(InvariantViolated, match=r"consecutive|decreasing"):
+            check_log(raft)
 
 
 def _become(raft: Raft, role: Role, leader_id: int) -> None:

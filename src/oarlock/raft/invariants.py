@@ -120,24 +120,6 @@ def _check_leader(raft: Raft) -> None:
             _broken(raft, f"match < next <= last + 1 for {peer:x} ({marks})")
 
 
-def check_log(raft: Raft) -> None:
-    """Check the whole log, which is too slow to do after every step of a long run.
-
-    Raises:
-        InvariantViolated: the log or the configuration is inconsistent.
-    """
-    index, term = 0, 0
-    for entry in raft.log.slice(raft.log.first_index, raft.log.last_index):
-        if entry.index != index + 1 and index:
-            _broken(raft, f"indexes are consecutive ({entry.index} follows {index})")
-        if entry.term < term:
-            _broken(raft, f"terms never decrease along the log (index {entry.index})")
-        index, term = entry.index, entry.term
-    problem = raft.configuration.problem()
-    if raft.log.last_index and problem is not None:
-        _broken(raft, f"the configuration is valid: {problem}")
-
-
 def check_step(before: CoreState, after: CoreState) -> None:
     """Check the transition between two states of a member, with no restart in between.
 

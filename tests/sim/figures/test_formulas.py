@@ -5,10 +5,8 @@ from __future__ import annotations
 import pytest
 
 from oarlock.sim.figures.formulas import (
-    earliest_timeout,
     split_vote_rate,
     time_of_election,
-    time_without_split_vote,
 )
 
 
@@ -56,12 +54,9 @@ def test_times_of_elections(servers: int, down: int, range_of_ten: float, range_
     assert 20 * time_of_election(servers, up, 0.05) == pytest.approx(range_of_twenty, abs=0.06)
 
 
-def test_four_servers_time_out_in_the_first_quarter_two_times_out_of_three() -> None:
-    assert earliest_timeout(4, 0.25) == pytest.approx(0.68, abs=0.005)
-
-
-def test_without_split_votes_both_formulas_agree() -> None:
-    assert time_of_election(5, 4, 0.0, 0.01) == time_without_split_vote(4, 0.0, 0.01)
+def test_without_split_votes_an_election_takes_the_earliest_timeout_and_one_write() -> None:
+    """Section 9.1. On average, the leader crashes a quarter of a timeout after its last heartbeat."""
+    assert time_of_election(5, 4, 0.0, 0.01) == pytest.approx(1 + 1 / 5 + 0.01 - 1 / 4)
 
 
 def test_the_election_time_is_infinite_if_every_vote_is_split() -> None:

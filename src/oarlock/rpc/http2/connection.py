@@ -24,7 +24,14 @@ from oarlock.rpc.http2.frames import HEAD_SIZE, MAX_STREAM_ID, MAX_WINDOW
 from oarlock.rpc.http2.header_blocks import HeaderBlockAssembler, check_dependency, unpad
 from oarlock.rpc.http2.hpack import TABLE_SIZE_ZERO, Decoder, HeaderBlock
 from oarlock.rpc.http2.keepalive import Keepalive
-from oarlock.rpc.http2.limits import Limits
+from oarlock.rpc.http2.limits import (
+    RESETS_PER_SECOND,
+    RESPONSE_WINDOW,
+    STRIKES_PER_SECOND,
+    STRIKES_PER_STREAM,
+    TRACKED_RESETS,
+    Limits,
+)
 from oarlock.rpc.http2.receive_budget import ReceiveBudget
 from oarlock.rpc.http2.stream import CONNECTION_LOST, Stream
 
@@ -66,7 +73,7 @@ class Connection:
         self.closed = self.draining = self.notify_closed = self.encrypted = False
         self.fault: Http2ConnectionError | None = None
         self.peer = self.certificate_name = ""
-        self.stream_window = max(limits.stream_window, 0 if self.is_server else limits.response_window)
+        self.stream_window = max(limits.stream_window, 0 if self.is_server else RESPONSE_WINDOW)
         self.window_batch = self.stream_window // 2
         self.receive_budget = ReceiveBudget(limits.large_requests, self.output)
         self.receive_buffered = 0
@@ -77,9 +84,9 @@ class Connection:
         """Whether the peer's preface and the start of its first SETTINGS have arrived."""
         self.keepalive = Keepalive(limits)
         self._strikes = FrameRateLimiter(
-            "useless frames", limits.max_strikes, limits.strikes_per_second, limits.strikes_per_stream
+            "useless frames", limits.max_strikes, STRIKES_PER_SECOND, STRIKES_PER_STREAM
         )
-        self._resets = FrameRateLimiter("cancelled streams", limits.max_resets, limits.resets_per_second, 1)
+        self._resets = FrameRateLimiter("cancelled streams", limits.max_resets, RESETS_PER_SECOND, 1)
         self._settled = self._newest = 0  # highest stream ID two ticks ago and one tick ago
         self._tail = b""
         self._block = HeaderBlockAssembler(limits)
@@ -477,7 +484,7 @@ class Connection:
 
     def _track_reset(self, stream_id: int) -> None:
         self._our_resets[stream_id] = None
-        if len(self._our_resets) > self.limits.tracked_resets:
+        if len(self._our_resets) > TRACKED_RESETS:
             del self._our_resets[next(iter(self._our_resets))]
 
     def _stream_fault(self, stream_id: int, fault: Http2StreamError) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError
-from oarlock.rpc.http2.limits import Limits
+from oarlock.rpc.http2.limits import MAX_HEADER_FRAMES, Limits
 
 
 class HeaderBlockAssembler:
@@ -54,14 +54,14 @@ class HeaderBlockAssembler:
 
         Raises:
             Http2ConnectionError: the frame is not the block's CONTINUATION, or the block exceeds
-                `Limits.max_header_block` or `Limits.max_header_frames`.
+                `Limits.max_header_block` or `MAX_HEADER_FRAMES`.
         """
         if kind != frames.CONTINUATION or stream_id != self.stream_id:
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "header block interrupted")
         self._pieces.append(payload)
         self._size += len(payload)
         limits = self._limits
-        if self._size > limits.max_header_block or len(self._pieces) > limits.max_header_frames:
+        if self._size > limits.max_header_block or len(self._pieces) > MAX_HEADER_FRAMES:
             raise Http2ConnectionError(
                 ErrorCode.ENHANCE_YOUR_CALM, "header block is too large or too fragmented"
             )

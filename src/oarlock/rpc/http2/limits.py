@@ -7,9 +7,41 @@ rejected."""
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from oarlock.errors import UsageError
 from oarlock.rpc.http2.frames import DEFAULT_FRAME_SIZE, MAX_WINDOW
+
+RESPONSE_WINDOW: Final = 256 * 1024
+"""The client's receive window for one response.
+
+If `Limits.stream_window` is larger, that value is used. This is large enough for 1 Gbit/s with a
+round-trip time of 2 ms.
+"""
+
+MAX_HEADER_FRAMES: Final = 32
+"""Maximum number of frames per header block, which stops CONTINUATION floods. A legitimate block of 64
+KiB needs only five frames."""
+
+STRIKES_PER_SECOND: Final = 1_000
+"""Number of useless frames (see `Limits.max_strikes`) that are forgiven per second."""
+
+STRIKES_PER_STREAM: Final = 8
+"""Number of useless frames allowed for each completed stream and each full DATA frame sent. gRPC
+libraries send a PING and two window updates with nearly every batch, to measure the bandwidth-delay
+product."""
+
+RESETS_PER_SECOND: Final = 300
+"""Sustained rate of stream resets allowed per second.
+
+Each stream that completes normally allows one additional reset.
+"""
+
+TRACKED_RESETS: Final = 1_024
+"""Number of recently reset streams whose late frames are ignored (RFC 9113 5.1).
+
+Frames on streams that were reset longer ago are answered with RST_STREAM.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,13 +61,6 @@ class Limits:
 
     A client may fill this window on all its streams before it completes any request. A larger request gets a
     window that matches its size: see `large_requests`.
-    """
-
-    response_window: int = 256 * 1024
-    """The client's receive window for one response.
-
-    If `stream_window` is larger, that value is used. The default is large enough for 1 Gbit/s with a
-    round-trip time of 2 ms.
     """
 
     large_requests: int = 16 * 1024 * 1024
@@ -64,10 +89,6 @@ class Limits:
     """Maximum size of an encoded header block, including its CONTINUATION frames. The default is twice
     `max_header_list`, which is ample for any reasonable encoder. A larger block closes the connection,
     because skipping it would invalidate the HPACK state."""
-
-    max_header_frames: int = 32
-    """Maximum number of frames per header block, which stops CONTINUATION floods. A legitimate block of 64
-    KiB needs only five frames."""
 
     header_table: int = 4096
     """Size of the peer's HPACK dynamic table.
@@ -126,30 +147,10 @@ class Limits:
     updates. Each such frame uses up one unit of this allowance (see `flood_budget`). A burst of ten thousand
     such frames takes about 20 ms to process."""
 
-    strikes_per_second: int = 1_000
-    """Number of useless frames (see `max_strikes`) that are forgiven per second."""
-
-    strikes_per_stream: int = 8
-    """Number of useless frames allowed for each completed stream and each full DATA frame sent. gRPC
-    libraries send a PING and two window updates with nearly every batch, to measure the bandwidth-delay
-    product."""
-
     max_resets: int = 3_000
     """Maximum burst of streams that a client may cancel within a second or two of opening them (rapid reset,
     CVE-2023-44487). Cancelling an older stream does not count towards the limit, because a client may
     legitimately cancel thousands of watches at once."""
-
-    resets_per_second: int = 300
-    """Sustained rate of stream resets allowed per second.
-
-    Each stream that completes normally allows one additional reset.
-    """
-
-    tracked_resets: int = 1_024
-    """Number of recently reset streams whose late frames are ignored (RFC 9113 5.1).
-
-    Frames on streams that were reset longer ago are answered with RST_STREAM.
-    """
 
     handshake_timeout: float = 10.0
     """Time allowed for a new connection to send its first HTTP/2 SETTINGS or HTTP/1.1 request headers."""

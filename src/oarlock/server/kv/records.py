@@ -61,8 +61,6 @@ pack_entry = _ENTRY.pack
 
 Version 0 means a tombstone. If the key has a lease, the `LEASED` bit is set in create_revision, so that a
 later put knows that it must look up the old lease ID."""
-unpack_entry = _ENTRY.unpack
-"""The inverse of `pack_entry`."""
 unpack_history = struct.Struct(">12xQQ").unpack
 """Decodes the create_revision (including the `LEASED` bit) and the version of an index entry."""
 LEASED = 1 << 63

@@ -11,21 +11,6 @@ from math import comb
 from oarlock.errors import invariant
 
 
-def earliest_timeout(servers_up: int, time: float) -> float:
-    """Probability that a server times out within `time` after the minimum election timeout (figure 9.3)."""
-    return float(1.0 - (1.0 - time) ** servers_up)
-
-
-def time_without_split_vote(servers_up: int, latency: float, write: float = 0.0) -> float:
-    """Mean time from the leader's crash to the next leader if the first candidate wins (section 9.1).
-
-    The mean is the sum of three durations: the shortest randomized timeout among the servers, one round trip,
-    and the disk write of the vote. A quarter timeout is subtracted, because the leader crashes on average
-    half-way between two heartbeats.
-    """
-    return 1 + 1 / (servers_up + 1) + 2 * latency + write - 1 / 4
-
-
 def split_vote_rate(servers: int, servers_up: int, latency: float) -> float:
     """Probability that a term has no winner, if all messages take the same time (figure 9.5).
 
