@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import runpy
+import ssl
 import subprocess
 import sys
 import urllib.error
@@ -58,7 +59,13 @@ def test_flask_answers_from_the_replicated_state(tmp_path: Path) -> None:
         address = f"{HOST}:{ports.take()}"
         command = "gunicorn --preload --workers 1 --threads 8 app:app --bind"
         command_line = [sys.executable, "-m", *command.split(), address]
-        environment = {**os.environ, "MEMBER": "a", "PEERS": f"a=http://{HOST}:{ports.take()}"}
+        peer_port = ports.take()
+        environment = {
+            **os.environ,
+            "MEMBER": "a",
+            "PEERS": f"a=http://{HOST}:{peer_port}",
+            "SECRET": "s" * 32,
+        }
 
         def ask(method: str, path: str) -> tuple[int, str]:
             """Return status and body; status 0 if the server is not up yet."""
@@ -80,5 +87,7 @@ def test_flask_answers_from_the_replicated_state(tmp_path: Path) -> None:
         with subprocess.Popen(command_line, cwd=tmp_path, env=environment) as server:
             try:
                 insist(check)
+                # Only a member with a secret speaks TLS to its peers.
+                assert ssl.get_server_certificate((HOST, peer_port), timeout=TIMEOUT)
             finally:
                 server.terminate()

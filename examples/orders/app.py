@@ -61,6 +61,21 @@ async def keep_feed(replica: oarlock.Replica[Shop]) -> None:
         pass
 
 
+async def watch_member(replica: oarlock.Replica[Shop]) -> None:
+    raise await replica.failed
+
+
+@asynccontextmanager
+async def essential_tasks() -> AsyncIterator[asyncio.TaskGroup]:
+    """Run background tasks, and exit if one of them fails, so that the supervisor restarts the server."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            yield group
+    except ExceptionGroup:
+        log.critical("this server cannot continue", exc_info=True)
+        os._exit(1)  # After an exception in the lifespan handler, uvicorn would go on answering requests.
+
+
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, oarlock.Replica[Shop]]]:
     shop, name = Shop(), os.environ["MEMBER"]
@@ -72,8 +87,9 @@ async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, oarlock.Replica[Shop
         secret=os.environ.get("SECRET"),
         shared=int(os.environ.get("WEB_CONCURRENCY", "1")) > 1,
     )
-    async with replica, asyncio.TaskGroup() as group:
+    async with replica, essential_tasks() as group:
         tasks = [
+            group.create_task(watch_member(replica)),
             group.create_task(replica.part(shop.mail).take(ttl=10, attempts=10).run(send_mail)),
             group.create_task(expire_orders(replica)),
             group.create_task(keep_feed(replica)),

@@ -12,6 +12,7 @@ import json
 import os
 import random
 import re
+import resource
 import shutil
 import signal
 import subprocess
@@ -28,7 +29,7 @@ import pytest
 
 from oarlock.server.processes import HOST, PortReservation
 from tests.examples.test_bank_storm import run
-from tests.polling import PATIENCE, eventually
+from tests.polling import PATIENCE, eventually, until
 from tests.settings import seed_or
 from tests.shared_member import command_of, has_ended, member_in
 from tests.test_docs import ROOT, blocks
@@ -65,7 +66,7 @@ def test_the_tests_of_the_example_pass(tmp_path: Path) -> None:
 class Server:
     """One machine: a web server with its member."""
 
-    def __init__(self, name: str, directory: Path, port: int, peers: str) -> None:
+    def __init__(self, name: str, directory: Path, port: int, peers: str, workers: int = WORKERS) -> None:
         self.url = f"http://{HOST}:{port}"
         self.data = directory / "data" / name
         self.output = directory / f"{name}.out"
@@ -73,11 +74,11 @@ class Server:
         self._command = [sys.executable, "-m", "uvicorn", "--log-level=error", f"--port={port}"]
         self._command += [f"--app-dir={EXAMPLE}", "app:app"]
         self._directory = directory
-        self._settings = {"MEMBER": name, "PEERS": peers, "WEB_CONCURRENCY": str(WORKERS), "PAY_SECONDS": "2"}
+        self._settings = {"MEMBER": name, "PEERS": peers, "WEB_CONCURRENCY": str(workers), "PAY_SECONDS": "2"}
 
     def start(self) -> None:
         with self.output.open("a") as output:
-            self._process = subprocess.Popen(
+            self.process = subprocess.Popen(
                 self._command,
                 cwd=self._directory,
                 env=os.environ | self._settings,
@@ -86,14 +87,14 @@ class Server:
             )
 
     def workers(self) -> list[int]:
-        server = self._process.pid
+        server = self.process.pid
         children = Path(f"/proc/{server}/task/{server}/children").read_text().split()
         return [int(child) for child in children if b"resource_tracker" not in command_of(int(child))]
 
     def kill(self) -> None:
-        if self._process.returncode is None:
-            os.killpg(self._process.pid, signal.SIGKILL)
-            self._process.wait()
+        if self.process.returncode is None:
+            os.killpg(self.process.pid, signal.SIGKILL)
+            self.process.wait()
 
     async def kill_shared_member(self) -> None:
         async def is_dead() -> bool:
@@ -264,3 +265,24 @@ async def test_no_order_is_lost_or_doubled_whatever_is_killed(servers: list[Serv
         await check_books(customers)
         await check_feed(customers, http)
         await check_mail(customers)
+
+
+@pytest.mark.processes
+async def test_a_server_exits_when_its_member_fails_and_recovers_at_its_restart(tmp_path: Path) -> None:
+    deposit = {"customer": "ann", "amount": "5"}
+    with contextlib.closing(PortReservation()) as ports:
+        server = Server("a", tmp_path, ports.take(), f"a=http://{HOST}:{ports.take()}", workers=1)
+        server.start()
+        try:
+            async with httpx2.AsyncClient(timeout=PATIENCE, trust_env=False) as http:
+                customers = Customers([server], http)
+                await customers.ask("POST", "/deposits", deposit)
+                resource.prlimit(server.process.pid, resource.RLIMIT_FSIZE, (0, 0))  # Every write fails.
+                retrying = asyncio.create_task(customers.ask("POST", "/deposits", deposit))
+                await until(lambda: server.process.poll() is not None)
+                assert server.process.returncode == 1
+                server.start()
+                await retrying
+                assert (await customers.ask("GET", "/books")).json()["credit"] == {"ann": "10"}
+        finally:
+            server.kill()
