@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from oarlock import __version__
 from oarlock.rpc.grpc.metadata import encode_metadata, format_timeout
 from oarlock.rpc.http2.frames import DEFAULT_FRAME_SIZE, FrameTemplate
 from oarlock.rpc.http2.hpack import Encoder, encode_stateless
 
-USER_AGENT: Final = b"grpc-python-oarlock/0.6"
+USER_AGENT: Final = f"grpc-python-oarlock/{__version__}".encode()
 MAX_TEMPLATES: Final = 1024
 """Maximum number of header blocks cached per connection, in case every call has different metadata."""
 
