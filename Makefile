@@ -2,6 +2,7 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+INSTALLED := $(VENV)/.installed
 READY := $(VENV)/.ready
 # More workers than two cores can run, because tests with real processes spend much of their time waiting.
 JOBS ?= 4
@@ -24,13 +25,19 @@ help: ## Show the targets.
 setup: $(READY) ## Create .venv with the pinned development environment.
 
 # An existing environment keeps its interpreter: creating it again with another one would mix the two.
-$(READY): pyproject.toml requirements/dev.txt
-	test -x $(BIN)/pip || $(PYTHON) -m venv --clear $(VENV)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -r requirements/dev.txt
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --editable .
-	@touch $(READY)
+$(BIN)/pip:
+	$(PYTHON) -m venv --clear $(VENV)
 
-demo: $(READY) ## Run a class in three processes, kill them under load, and verify that nothing was lost.
+# The demo needs only the package and its dependencies.
+$(INSTALLED): pyproject.toml requirements/dev.txt | $(BIN)/pip
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint requirements/dev.txt --editable .
+	@touch $@
+
+$(READY): $(INSTALLED)
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile -r requirements/dev.txt
+	@touch $@
+
+demo: $(INSTALLED) ## Run a class in three processes, kill them under load, and verify that nothing was lost.
 	@$(BIN)/python scripts/demo.py
 
 lint: $(READY) ## Lint, complexity, spelling and types.
