@@ -16,7 +16,7 @@ DOCS = "test_docs.py"
 GUIDES = "test_guides.py"
 LIBRARY = "examples/test_library_guides.py"
 OPERATIONS = "test_operations_guides.py"
-REMOTE = "remote/test_guides.py"
+REMOTE = "library/remote/test_guides.py"
 TUTORIAL = "examples/test_tutorial.py"
 OTHER_LIBRARY = "examples/test_other_libraries.py"
 
@@ -30,14 +30,14 @@ RUN_BY = {
     "docs/guide/recover.md": ["library/test_recovering.py"],
     "docs/guide/library/batteries.md": [DOCS] * 2,
     "docs/guide/library/celery.md": [OPERATIONS] * 2,
-    "docs/guide/library/consumers.md": ["named/test_consumers.py"] * 2,
+    "docs/guide/library/consumers.md": ["library/named/test_consumers.py"] * 2,
     "docs/guide/library/deploy.md": [LIBRARY] * 3,
     "docs/guide/library/django-tasks.md": ["django/test_guide.py"] * 4,
     "docs/guide/library/django.md": [REMOTE] * 4,
     "docs/guide/library/embed.md": [LIBRARY] * 4,
     "docs/guide/library/from-kazoo.md": [OTHER_LIBRARY, REMOTE],
     "docs/guide/library/from-pysyncobj.md": [OTHER_LIBRARY, GUIDES] * 3 + [LIBRARY] * 2,
-    "docs/guide/library/jobs.md": ["named/test_jobs.py"] * 3,
+    "docs/guide/library/jobs.md": ["library/named/test_jobs.py"] * 3,
     "docs/guide/library/large-states.md": [LIBRARY],
     "docs/guide/library/leader.md": [LIBRARY] * 3,
     "docs/guide/library/membership.md": [LIBRARY] * 6,

@@ -732,7 +732,7 @@ CHAPTER_6 = (
         "6.4.1",
         "a client sends the last index it saw, so that its reads never go backwards",
         "library.remote.protocol.seen.Seen",
-        ("remote/test_shortcuts.py::test_a_cached_read_includes_own_writes_and_ends_at_its_bound",),
+        ("library/remote/test_shortcuts.py::test_a_cached_read_includes_own_writes_and_ends_at_its_bound",),
         not_done="Only the library's clients do. In the etcd API, the revision reveals an older answer.",
     ),
 )
