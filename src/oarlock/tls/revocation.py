@@ -10,6 +10,7 @@ import logging
 import re
 import ssl
 from datetime import UTC, datetime
+from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.tls import pem
@@ -46,9 +47,19 @@ class RevocationList:
         # Python 3.13 has public methods, which return the certificates undecoded.
         inner = connection._sslobj  # type: ignore[attr-defined]
         chain = [*(inner.get_verified_chain() or ()), *(inner.get_unverified_chain() or ())]
-        serials = {int(certificate.get_info()["serialNumber"], 16) for certificate in chain}
+        certificates = [certificate.get_info() for certificate in chain]
+        if connection.session_reused:  # A session has only the certificates that the peer has sent.
+            certificates = _with_issuers(certificates, connection.context.get_ca_certs())
+        serials = {int(certificate["serialNumber"], 16) for certificate in certificates}
         return any(
             found.get_revoked_certificate_by_serial_number(serial) is not None
             for found in self._lists
             for serial in serials
         )
+
+
+def _with_issuers(chain: list[dict[str, Any]], trusted: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return a chain of decoded certificates, with the trusted authorities above it."""
+    issuers = {certificate["issuer"] for certificate in chain}
+    missing = [each for each in trusted if each["subject"] in issuers and each not in chain]
+    return _with_issuers(chain + missing, trusted) if missing else chain
