@@ -8,6 +8,8 @@ READY := $(VENV)/.ready
 JOBS ?= 4
 PYTEST := $(BIN)/python -m pytest --dist worksteal -q -rsfE
 WINDOWS := $(abspath $(VENV))/windows
+NEWEST_PYTHON := 3.15
+NEWEST := $(abspath $(VENV))/python$(NEWEST_PYTHON)
 ifeq ($(shell uname),Darwin)
 # The other tests use /proc, namespaces or several loopback addresses.
 TESTS ?= tests/systems tests/raft tests/wire tests/machine tests/linearizability -m "not mutations"
@@ -17,7 +19,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all wine celery airflow mutations coverage timings types check package bench sim site site-check proto clean
+.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all test-newest wine celery airflow mutations coverage timings types check package bench sim site site-check proto clean
 
 help: ## Show the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -64,6 +66,16 @@ test-peers: compiled ## Run the tests with etcd, earlier releases, a browser, na
 # One run collects the tests only once, and lets some tests compute while others wait.
 test-all: compiled ## Run the three tiers above together.
 	$(PYTEST) -n $(JOBS) --durations 30 --tier first --tier faults --tier peers
+
+$(NEWEST)/.ready: $(READY)
+	rm -rf $(NEWEST)
+	micromamba create --yes --quiet --prefix $(NEWEST) --channel conda-forge python=$(NEWEST_PYTHON) pip
+	$(NEWEST)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint requirements/dev.txt \
+	  --editable . attrs hypothesis pydantic pytest pytest-asyncio pytest-timeout
+	@touch $@
+
+test-newest: $(NEWEST)/.ready ## Run the tests that depend most on the interpreter, on the newest Python. Needs micromamba.
+	$(NEWEST)/bin/python -m pytest -q -rsfE --tier first tests/machine tests/tls tests/library/test_outside_state.py
 
 # Later versions of Python, cryptography and bcrypt use parts of Windows that Wine 8 lacks.
 $(WINDOWS)/.ready: $(READY)

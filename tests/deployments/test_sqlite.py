@@ -121,7 +121,8 @@ async def test_a_session_runs_a_command_once_across_a_restart(tmp_path: Path, sn
 def test_a_default_that_is_not_deterministic_is_refused(default: str) -> None:
     with closing(database := Database()):
         error = database.run(transaction([f"create table t (a, b default {default})"]))
-        assert "t.b is not deterministic" in str(error)
+        # Recent versions of SQLite ask the authorizer about a default, too.
+        assert "t.b is not deterministic" in str(error) or "not authorized to use function" in str(error)
         assert database.run(transaction(["create table t (a default 'random', b default 5)"])) == []
 
 

@@ -224,6 +224,10 @@ class ProcessLoop(asyncio.AbstractEventLoop):
 
     def _execute(self, run: Callable[..., object], *arguments: Any) -> None:
         before = events._get_running_loop()
+        # Since Python 3.14, a thread has one current task, instead of one for each loop.
+        caller = None if before is None or before is self else asyncio.current_task(before)
+        if caller is not None:
+            asyncio._leave_task(caller.get_loop(), caller)
         events._set_running_loop(self)
         try:
             run(*arguments)
@@ -231,6 +235,8 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             pass  # the code that killed the process has called `end`
         finally:
             events._set_running_loop(before)
+            if caller is not None:
+                asyncio._enter_task(caller.get_loop(), caller)
 
     # ---- The asyncio interface
 

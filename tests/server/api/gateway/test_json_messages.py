@@ -129,7 +129,8 @@ def test_strings_are_safe_inside_html() -> None:
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        ("[" * 50_000, "exceeded max depth"),
+        # Since Python 3.14, the size of the stack decides how deep the parser gets.
+        ("[" * 50_000, ("exceeded max depth", "unexpected EOF")),
         ('{"a":[' + "[]," * 60_000 + "[]]}", "too many values"),
         ("null " * 20_000, "too many values"),
         ('{"limit":' + "9" * 100_000 + "}", "json: cannot unmarshal number 999"),
@@ -139,7 +140,7 @@ def test_strings_are_safe_inside_html() -> None:
         ('{"key":"abc', "unexpected EOF"),
     ],
 )
-def test_errors_for_hostile_input_stay_short(text: str, complaint: str) -> None:
+def test_errors_for_hostile_input_stay_short(text: str, complaint: str | tuple[str, ...]) -> None:
     with pytest.raises(RpcError) as refused:
         read(text)
     assert refused.value.message.startswith(complaint)
