@@ -13,6 +13,7 @@ from oarlock.client import Client, KeyValue, prefix_end
 from oarlock.errors import OutcomeUnknown, RequestTimeout, UsageError
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Call, RpcError, Server, StatusCode
+from tests.polling import comes_true
 from tests.server.api.single import SingleMember
 
 Handler = Callable[[Call, bytes], None]
@@ -208,12 +209,16 @@ async def test_a_read_does_not_wait_for_ever_for_a_frozen_endpoint() -> None:
 
 
 async def test_a_timeout_names_the_last_error() -> None:
+    async def names_it(request) -> None:
+        with pytest.raises(RequestTimeout) as caught:
+            await request()
+        assert not caught.value.outcome_unknown
+        assert "cannot connect" in str(getattr(caught.value, "__notes__", ""))
+
     async with Client(UNREACHABLE, timeout=0.3) as client:
-        for request in (client.get("k"), client.put("k", "v")):
-            with pytest.raises(RequestTimeout) as caught:
-                await request
-            assert not caught.value.outcome_unknown
-            assert "cannot connect" in caught.value.__notes__[0]
+        # On a busy machine, the timeout may end before the first attempt does.
+        await comes_true(lambda: names_it(lambda: client.get("k")))
+        await comes_true(lambda: names_it(lambda: client.put("k", "v")))
 
 
 @pytest.mark.parametrize(

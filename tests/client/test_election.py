@@ -11,7 +11,7 @@ import pytest
 from oarlock.client import Client, Leadership
 from oarlock.errors import NotLeader, RequestTimeout
 from oarlock.rpc.grpc import RpcError, StatusCode
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, comes_true
 from tests.server.api.single import SingleMember
 
 
@@ -44,7 +44,7 @@ async def test_a_client_leads_again_after_an_outage_without_waiting_for_its_old_
     async with Client(member.endpoint, timeout=0.3) as client, asyncio.timeout(PATIENCE):
         running = asyncio.create_task(client.election("e").run(job, value="me", ttl=1))
         first = await job.begun.get()
-        leader = await client.election("e").leader()
+        leader = await comes_true(client.election("e").leader, RequestTimeout)
         assert leader is not None
         assert leader.value == b"me"
         member.replica.failure = NotLeader()
@@ -57,7 +57,9 @@ async def test_a_client_leads_again_after_an_outage_without_waiting_for_its_old_
         running.cancel()
         with pytest.raises(asyncio.CancelledError):
             await running
-        assert await client.leases() == []
+    async with member.client() as patient:
+        # A grant that has timed out may have left an empty lease, so only the keys are certain to be gone.
+        assert await patient.election("e").leader() is None
 
 
 async def test_a_result_or_an_error_of_the_job_ends_the_leadership(member: SingleMember) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import subprocess
 import sys
@@ -16,11 +17,11 @@ from oarlock.client import Client as AsyncClient
 from oarlock.client import Election as AsyncElection
 from oarlock.client import LeaseLost, txn
 from oarlock.client import Watch as AsyncWatch
-from oarlock.errors import RequestTimeout, UsageError
+from oarlock.errors import LockHeld, RequestTimeout, UsageError
 from oarlock.host import clock
 from oarlock.rpc.grpc import RpcError
 from oarlock.sync import Client, Election, Watch
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, insist
 from tests.server.api.single import SingleMember
 
 
@@ -89,7 +90,7 @@ def test_a_closed_client_refuses_calls_and_can_be_closed_again(client: Client) -
 def test_a_lock_has_one_holder_at_a_time(client: Client) -> None:
     with client.lock("l", ttl=60) as lock:
         lock.check()
-        with pytest.raises(RequestTimeout), client.lock("l", timeout=0.05):
+        with pytest.raises(LockHeld), client.lock("l", timeout=0):
             pass
         assert client.get(lock.key).kvs[0].create_revision == lock.token
     with pytest.raises(LeaseLost, match="end of its block"):
@@ -99,6 +100,28 @@ def test_a_lock_has_one_holder_at_a_time(client: Client) -> None:
     with client.lock("l", timeout=PATIENCE) as following:
         assert following.token > lock.token
     assert client.leases() == []
+
+
+@pytest.mark.parametrize("slow", ["Lease/LeaseGrant", "KV/Txn", "KV/Range", None])
+def test_a_timeout_at_any_step_leaves_nothing_in_the_queue(client, monkeypatch, slow):
+    """A grant without a response may leave a lease, whose ID nobody knows. It has no key, and expires."""
+    call = AsyncClient.call
+
+    async def lose_response(self, method, *others, **options):
+        response = await call(self, method, *others, **options)
+        if method == slow:
+            await asyncio.Event().wait()
+        return response
+
+    def only_the_holder_is_left():
+        assert [each.key for each in client.get("l/", prefix=True).kvs] == [lock.key]
+
+    with client.lock("l", ttl=600) as lock:
+        with monkeypatch.context() as patch:
+            patch.setattr(AsyncClient, "call", lose_response)
+            with pytest.raises(RequestTimeout), client.lock("l", ttl=600, timeout=0.05):
+                pass
+        insist(only_the_holder_is_left)
 
 
 def test_a_lost_lock_is_noticed(client: Client) -> None:

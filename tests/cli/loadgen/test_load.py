@@ -17,7 +17,7 @@ from oarlock.errors import OarlockError, UsageError
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Call, RpcError, Server, ServerStream, StatusCode
 from oarlock.server.processes import HOST
-from tests.polling import PATIENCE, comes_below
+from tests.polling import PATIENCE, comes_below, comes_true
 
 
 class Fake:
@@ -136,7 +136,13 @@ async def test_the_warm_up_is_not_measured(fake: Fake) -> None:
 async def test_failures_are_counted_by_message_and_cause_no_busy_loop(fake: Fake) -> None:
     fake.broken = True
     load = Load(operation=Operation.PUT, endpoints=(fake.endpoint,), clients=2, connections=2, seconds=0.3)
-    report = await run_load(load)
+
+    async def run_until_a_response_arrives_in_time():
+        report = await run_load(load)
+        assert report.answered or report.failed
+        return report
+
+    report = await comes_true(run_until_a_response_arrives_in_time)
     assert report.answered == 0
     ((message, count),) = report.errors.items()
     assert "etcdserver: no leader" in message

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from oarlock.rpc.grpc import Channel, Limits, Server
+from oarlock.rpc.grpc import Channel, Limits, RpcError, Server
 from oarlock.rpc.http2 import frames
-from tests.polling import until
+from tests.polling import comes_true, until
 from tests.rpc.http2 import hostile
 
 # The attacker needs only one loop. The attacked servers run on uvloop, like `oarlock serve`, and on asyncio's
@@ -80,13 +80,20 @@ async def test_only_a_client_that_does_not_answer_pings_is_disconnected() -> Non
     server = Server(limits=limits)
     server.add_unary("/t.T/Echo", lambda call, message: call.reply(message))
     host, port = await server.listen("127.0.0.1", 0)
-    alive = Channel(host, port)
-    await alive.connect()
-    async with hostile.enemy(host, port) as silent:
-        said = await silent.thrown_out()  # it never answers the PING
-    assert b"keepalive" in said
-    assert await alive.unary("/t.T/Echo", b"still here") == b"still here"
-    await alive.close()
+
+    async def outlives_a_silent_client() -> None:
+        alive = Channel(host, port)
+        try:
+            await alive.connect()
+            async with hostile.enemy(host, port) as silent:
+                said = await silent.thrown_out()  # it never answers the PING
+            assert b"keepalive" in said
+            assert await alive.unary("/t.T/Echo", b"still here") == b"still here"
+        finally:
+            await alive.close()
+
+    # If this process is paused for the keepalive timeout, the other client misses its PING, too.
+    await comes_true(outlives_a_silent_client, RpcError, ConnectionError)
     await server.close(0)
 
 
