@@ -689,6 +689,13 @@ CHAPTER_6 = (
     ),
     Rule(
         "6.4",
+        "the leader also sends heartbeats for a follower's read",
+        "reads.handle_request",
+        raft("test_6_4_a_read_needs_no_round_if_its_sender_completes_a_quorum"),
+        "Not if the two form a quorum: the request shows that the follower was still in the leader's term.",
+    ),
+    Rule(
+        "6.4",
         "many reads share a round",
         "reads.read",
         (

@@ -12,7 +12,7 @@ from tests.raft.stage import Stage
 
 
 def test_waiting_reads_are_limited() -> None:
-    stage = Stage(pending_reads_max=2)
+    stage = Stage(5, pending_reads_max=2)
     stage.elect(1)
     stage.isolate(1)
     stage.read(1, 7)

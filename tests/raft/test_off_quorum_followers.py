@@ -75,18 +75,26 @@ def test_a_spare_follower_takes_the_place_of_a_silent_one() -> None:
     "need",
     [
         lambda raft: raft.step(Propose(2, 3, 1, 1, (b"a",)), raft.now),
-        lambda raft: raft.step(ReadIndex(2, 3, 1, 7), raft.now),
         lambda raft: raft.read(7, raft.now),
         lambda raft: raft.transfer_leadership(3, raft.now),
         lambda raft: raft.change_membership(Change(remove=(2,)), raft.now),
     ],
-    ids=["its write", "its read", "the leader's read", "transfer", "membership change"],
+    ids=["its write", "the leader's read", "transfer", "membership change"],
 )
 def test_nothing_waits_for_the_interval(need: Any) -> None:
     raft = leader()
     assert propose(raft) == {2: [4]}
     need(raft)
     assert entries(sent(raft))[3][0] == 4
+
+
+def test_a_follower_gets_the_entries_that_its_read_needs_at_once() -> None:
+    raft = leader()
+    assert propose(raft) == {2: [4]}
+    acknowledge(raft, 2)
+    raft.step(ReadIndex(2, 3, 1, 7), raft.now)
+    [append] = [message for message in sent(raft) if type(message) is AppendEntries]
+    assert (entries([append]), append.commit_index) == ({3: [4]}, 4)
 
 
 def test_without_an_interval_nothing_is_held_back() -> None:

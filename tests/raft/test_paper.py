@@ -603,8 +603,30 @@ def test_6_4_at_a_new_leader_reads_wait_for_the_first_commit_of_its_term() -> No
     assert reads(raft) == [(7, 3)]
 
 
+@pytest.mark.parametrize(
+    ("leader", "term", "at_once"),
+    [
+        pytest.param(established, 2, True, id="three voters"),
+        pytest.param(established, 1, False, id="an earlier term"),
+        pytest.param(elected, 2, False, id="before the first commit"),
+        pytest.param(lambda: established(size=4), 2, False, id="four voters"),
+        pytest.param(
+            lambda: established(configuration=Configuration(voters=(1, 2), learners=(3,))),
+            2,
+            False,
+            id="a learner",
+        ),
+    ],
+)
+def test_6_4_a_read_needs_no_round_if_its_sender_completes_a_quorum(leader, term, at_once) -> None:
+    raft = leader()
+    raft.step(ReadIndex(term, 3, 1, 8), raft.now)
+    replies = [message for message in sent(raft) if type(message) is ReadIndexReply]
+    assert replies == ([ReadIndexReply(2, 1, 3, 8, 2)] if at_once else [])
+
+
 def test_6_4_a_leader_that_steps_down_rejects_waiting_reads() -> None:
-    raft = established()
+    raft = established(size=5)
     raft.read(7, raft.now)
     raft.step(ReadIndex(2, 3, 1, 8), raft.now)
     raft.step(AppendEntriesReply(9, 2, 1, False, 0), raft.now)

@@ -99,10 +99,7 @@ def step(raft: Raft, message: Message) -> None:
         case Propose():
             _handle_forwarded_commands(raft, message)
         case ReadIndex():
-            try:
-                reads.read(raft, message.context, message.sender)
-            except Busy:
-                reads.answer(raft, message.context, message.sender, 0)
+            reads.handle_request(raft, message)
         case ChangeMembership():
             _handle_forwarded_change(raft, message)
         case SnapshotPermit():

@@ -6,6 +6,9 @@ quorum has echoed round r or a later one, the leader knows that it was still lea
 therefore records its commit index when a read arrives. The leader replies once a quorum has acknowledged a
 heartbeat round that started after the read arrived.
 
+A follower's request proves as much as its reply to a heartbeat would: after the read began, the follower was
+still in the leader's term. If the two form a quorum, as they do among three voters, the read needs no round.
+
 A **read lease** (6.4.1) is a period in which no other member can be elected, so reads need no heartbeat
 round. A voter rejects all other candidates for one election timeout after it starts or hears from the leader.
 Each voter measures that timeout on its own clock. A heartbeat round that a quorum acknowledges therefore
@@ -122,6 +125,19 @@ def forward(raft: Raft, context: int) -> None:
         raise Busy(f"{len(raft.forwarded_reads)} reads are already waiting for the leader's answer")
     raft.forwarded_reads[context] = raft.now
     raft.send(ReadIndex(term=raft.term, sender=raft.id, to=raft.leader_id, context=context))
+
+
+def handle_request(raft: Raft, message: ReadIndex) -> None:
+    """Answer a forwarded read, at once if the request itself confirms this member's leadership."""
+    terms = {raft.id: raft.term, message.sender: message.term}
+    is_confirmed = agreed(raft.configuration, terms, 0) == raft.term
+    if is_confirmed and raft.commit_index >= leading_of(raft).first_index:
+        answer(raft, message.context, message.sender, raft.commit_index)
+        return
+    try:
+        read(raft, message.context, message.sender)
+    except Busy:
+        answer(raft, message.context, message.sender, 0)
 
 
 def handle_reply(raft: Raft, message: ReadIndexReply) -> None:
