@@ -12,11 +12,13 @@ from __future__ import annotations
 
 from typing import Final
 
-LEVEL: Final = 3
+LEVEL: Final = 4
 """The feature level of this release."""
+INITIAL_LEVEL: Final = 3
+"""The feature level of a new cluster, which can therefore still accept members of earlier releases."""
 OLDEST_PEER_LEVEL: Final = 3
 """The feature level of the oldest release whose members this release works with."""
-RELEASES: Final = {1: "0.2", 2: "0.3", 3: "0.4"}
+RELEASES: Final = {1: "0.2", 2: "0.3", 3: "0.4", 4: "0.7"}
 """The release that has introduced each feature level."""
 
 
@@ -84,3 +86,12 @@ class Since:
     """A structure can have a limit of its own on its size."""
     TTL_COMMANDS: Final = 3
     """A command can change a TTL alone, keep a TTL, or add a key only if it is missing."""
+
+    # ---- Level 4
+
+    BUILDS: Final = 4
+    """The log can name the build that executes the application's commands: see `built_in.tenure`."""
+    CURRENT_PARTS: Final = 4
+    """A part's command runs on the object that its attribute holds now, even if a method has replaced it."""
+    EXACT_STATES: Final = 4
+    """Snapshots keep a `Decimal` field's integer, an enum member, and what a validator would change."""

@@ -20,7 +20,7 @@ from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.declare import commands_of, queries_of
-from oarlock.machine.levels import LEVEL, RELEASES
+from oarlock.machine.levels import INITIAL_LEVEL, LEVEL, RELEASES
 from oarlock.machine.topics import scope_of
 
 METHODS = {each.__name__: each for each in (*commands_of(Structures).values(), *queries_of(Structures))}
@@ -135,12 +135,12 @@ def test_a_step_above_the_level_of_the_cluster_fails_as_on_a_member_that_lacks_i
 
 
 async def test_handles_send_no_call_above_the_level_of_the_cluster(oarlock_member, monkeypatch):
-    monkeypatch.setattr(job_level, "LEVEL", LEVEL + 1)
+    monkeypatch.setattr(job_level, "NAMED_LEVEL", LEVEL + 1)
     monkeypatch.setitem(RELEASES, LEVEL + 1, "9.9")
     async with oarlock.connect() as client:
         flags = client.dict("flags", bool)
         assert await flags.add("enabled", True)
-        assert job_level._level_of(client).number == LEVEL
+        assert job_level._level_of(client).number == INITIAL_LEVEL
         for method in (Structures.dict_add, Structures.dict_get):
             monkeypatch.setattr(method, NEEDS_LEVEL, LEVEL + 1)
         with pytest.raises(oarlock.WrongVersion, match=r"`add` needs the features of Oarlock 9\.9"):

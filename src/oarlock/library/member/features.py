@@ -1,6 +1,6 @@
 """`Features`: logs the feature level, the epoch and the first version, before the first command.
 
-A new cluster starts at this release's level and at its class's version, and a restored or recovered one with
+A new cluster starts at `INITIAL_LEVEL` and at its class's version, and a restored or recovered one with
 a new epoch. A cluster that has run an earlier release stays at its level, and can roll back, until a call
 needs more or an operator calls `upgrade`.
 """
@@ -18,7 +18,7 @@ from oarlock.errors import WrongVersion
 from oarlock.host.advice import wording
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, NotEnabled, encode_enable
-from oarlock.machine.levels import LEVEL, RELEASES, Since
+from oarlock.machine.levels import INITIAL_LEVEL, LEVEL, OLDEST_PEER_LEVEL, RELEASES, Since
 from oarlock.machine.versions import SWITCH, encode_switch
 from oarlock.raft.quorum import agreed
 from oarlock.runtime.leader_changes import member_name
@@ -95,7 +95,7 @@ class Features:
                 await self._await_announcements(self._has_lowest_level)
             level = machine.commands.lowest_level
             if is_new and self._has_lowest_level():
-                level = self._common_level()
+                level = min(self._common_level(), INITIAL_LEVEL)
             if extensions.level < level:
                 await runtime.submit(encode_enable(level))
             self._prepared = True
@@ -140,7 +140,9 @@ class Features:
 
     async def upgrade(self, timeout: float) -> str:
         """Raise the cluster to this release's level, as an operator asks. Return the obstacle, or ""."""
-        return await self.enable(LEVEL, timeout, by_operator=True)
+        # compat-peer: 0.6, whose members must not keep a cluster from the level that they have.
+        obstacle = await self.enable(OLDEST_PEER_LEVEL, timeout, by_operator=True)
+        return obstacle or await self.enable(LEVEL, timeout, by_operator=True)
 
     async def enable(self, level: int, timeout: float, *, by_operator: bool = False) -> str:
         """Raise the cluster to a level, if all members have it. Return the obstacle, or ""."""
@@ -175,6 +177,8 @@ class Features:
 
     def _obstacle(self, needed: int, by_operator: bool) -> str:
         raft, up, older = self._runtime.raft, self._rollout.versions(), RELEASES[max(needed - 1, 1)]
+        if needed > OLDEST_PEER_LEVEL:  # Several releases have the level below.
+            older = f"a release before {RELEASES[needed]}"
         levels = {member_name(raft, member): level for member, level in self._rollout.levels().items()}
         if late := sorted(name for name, level in levels.items() if level < needed or not up[name]):
             return f"these members are down or run {older}: {', '.join(late)}"

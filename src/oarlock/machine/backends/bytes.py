@@ -23,6 +23,7 @@ from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.byte_commands import MachineCommands
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import kind_of
+from oarlock.machine.levels import Since
 from oarlock.machine.ports import (
     Capture,
     CaptureFailed,
@@ -40,10 +41,11 @@ from oarlock.machine.values.calls import decode_call
 
 Dispatch = Callable[[Sequence[Command], int], list[Any]]
 """Applies entries, like `Machine.apply`. An index of 0 leaves the applied index as it is."""
-_MAGIC, _EXTENDED_MAGIC = b"\xc1\x01", b"\xc1\x02"
+_MAGIC, _EXTENDED_MAGIC, _BUILDS_MAGIC = b"\xc1\x01", b"\xc1\x02", b"\xc1\x04"
 """The snapshot prefix: a byte that MessagePack never uses, followed by the format number.
 
-Format 2 is for feature level 2, and has the extensions as well.
+Format 2 is for feature level 2, and has the extensions as well. Format 4 is for level 4, whose extensions
+may name a build, which earlier releases would ignore.
 """
 _SIZE_BYTES = 4
 _decode_bytes = msgspec.msgpack.Decoder(bytes).decode
@@ -138,7 +140,8 @@ class BytesBackend(Backend):
         more = [msgspec.Raw(extensions.encode())] if extensions.level else []
         head = msgspec.msgpack.encode((sessions.now, sessions.stored(extensions.level), *more))
         capture = self._capture_machine()
-        first = (_EXTENDED_MAGIC if more else _MAGIC) + len(head).to_bytes(_SIZE_BYTES) + head
+        magic = _BUILDS_MAGIC if extensions.level >= Since.BUILDS else _EXTENDED_MAGIC
+        first = (magic if more else _MAGIC) + len(head).to_bytes(_SIZE_BYTES) + head
         return ChunkSource(lambda: chain([first], capture.chunks()), capture.close)
 
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
@@ -150,7 +153,7 @@ class BytesBackend(Backend):
             if len(data) >= end or not _MAGIC.startswith(data[:1]):
                 break
         try:
-            if not data.startswith((_MAGIC, _EXTENDED_MAGIC)):
+            if not data.startswith((_MAGIC, _EXTENDED_MAGIC, _BUILDS_MAGIC)):
                 raise ValueError("it was written by a StateMachine or by a newer Oarlock")
             head = _decode_head(data[start:end])
         except DECODE_ERRORS as error:

@@ -20,7 +20,7 @@ from oarlock.errors import CommandFailed, OarlockError
 from oarlock.machine import Capture, CaptureFailed, Command, MachineAdapter, StateMachine, run_query
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.declare import queries_of
-from oarlock.machine.levels import LEVEL
+from oarlock.machine.levels import INITIAL_LEVEL
 from oarlock.machine.values.round_trip import changed_type
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
 from oarlock.sim.machine_tests.execution_history import (
@@ -86,7 +86,7 @@ class ReplicaUnderTest:
         with self.environment.entered():
             self.machine = make()
         self.adapter = MachineAdapter(self.machine)
-        self.adapter.extensions.enable(LEVEL)  # as in a new cluster
+        self.adapter.extensions.enable(INITIAL_LEVEL)  # as in a new cluster
 
     @property
     def name(self) -> str:

@@ -21,10 +21,12 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.built_in.facts import Facts
-from oarlock.machine.levels import LEVEL, RELEASES, Since
+from oarlock.machine.levels import RELEASES, Since
 
+NAMED_LEVEL: int = Since.JOBS
+"""The highest level that an operation of a named structure needs."""
 _ASK_SECONDS = 1.0
-"""How often a client asks a cluster that is below the level of this release."""
+"""How often a client asks a cluster that is below that level."""
 
 
 class _Level:
@@ -112,11 +114,11 @@ async def _find_out(requests: Requests[Any], timeout: float) -> int:
     access, level = requests._access, _level_of(requests)
     fresh = Requests(access, requests.machine, timeout, fail_fast=requests._fail_fast)
     number = await _query_level(fresh)
-    if number < LEVEL and not level.was_asked(requests):
+    if number < NAMED_LEVEL and not level.was_asked(requests):
         await access.wait_for_leader(timeout)  # A new cluster may not have logged its level yet.
         number = await _query_level(fresh)
     level.number, level.epoch = number, requests.epoch
-    level.until = math.inf if number >= LEVEL else monotonic() + _ASK_SECONDS
+    level.until = math.inf if number >= NAMED_LEVEL else monotonic() + _ASK_SECONDS
     return number
 
 
@@ -124,7 +126,7 @@ async def _query_level(requests: Requests[Any]) -> int:
     # compat-peer: 0.4 answers only `has_jobs`, which is all that a client of the same level has to know.
     if not await requests.query(Structures.has_jobs):
         return 0
-    if LEVEL <= Since.JOBS:
+    if NAMED_LEVEL <= Since.JOBS:
         return Since.JOBS
     try:
         return await requests._with(requests._access.methods.facts, BUILT_IN).query(Facts.feature_level)
