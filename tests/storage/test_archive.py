@@ -80,6 +80,15 @@ class Member:
         return sum(len(self.files.contents(each)) for each in self.files.paths() if "archive" in each.parts)
 
 
+def test_an_entry_that_the_first_batch_of_a_segment_replaces_is_not_read() -> None:
+    member = Member()
+    member.append(1)
+    member.writer.append(None, [entry(2)])
+    batch = [entry(index, term=2) for index in range(2, 20)]
+    member.writer.append(HardState(2, 0, 19), batch)
+    assert [*member.stored().entries()] == [entry(1), *batch]
+
+
 def test_the_last_day_can_be_reached_with_few_snapshots_and_older_files_go() -> None:
     member, index_at = Member(), {}
     for hour in range(60):

@@ -111,9 +111,9 @@ class StoredLog:
             if record.last_index > after:
                 batch = split_base(payload)[1] if record.kind == RecordKind.RESET else payload
                 pending.extend(entry for entry in decode_batch(batch)[1] if entry.index > after)
-            if record.commit_index > self.commit_index:
-                self.commit_index = record.commit_index
-            while pending and pending[0].index <= record.commit_index:
+            committed = _commit_index(record, payload)
+            self.commit_index = max(self.commit_index, committed)
+            while pending and pending[0].index <= committed:
                 yield pending.popleft()
         # A snapshot from another member may contradict the log, which is about to be reset.
         if any((entry.index, entry.term) == self._newest for entry in pending):
@@ -181,6 +181,17 @@ class StoredLog:
                 # A running member may have written both records while the file was being read.
                 if goes_on and _record_at(file.read(0, file.size()), offset, salt) is None:
                     raise CorruptLog(path, offset, "a damaged record, with a valid one after it")
+
+
+def _commit_index(record: RecordHeader, payload: bytes) -> Index:
+    """Return an index up to which the entries that were written so far are committed.
+
+    Only the header of a batch tells that. Any other may have the commit index of a batch that was still to be
+    written, and that replaces some entries.
+    """
+    if record.kind == RecordKind.SUMMARY:
+        return decode_summary(payload).hard_state.commit_index
+    return 0 if record.kind == RecordKind.CLOSED else record.commit_index
 
 
 def _record_at(data: bytes, offset: int, salt: int) -> tuple[RecordHeader, bytes] | None:
