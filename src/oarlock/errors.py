@@ -383,12 +383,15 @@ class WrongVersion(RequestError):
 
     Attributes:
         needed: The later version of the state machine that would allow the request, or 0.
+        is_outdated: Whether the caller has to change, so that it would wait in vain for a deployment.
     """
 
     _code = "wrong_version"
 
-    def __init__(self, message: str, needed: int = 0) -> None:
-        self.needed = needed
+    is_outdated = False  # compat-peer: 0.6, whose errors arrive without the attribute
+
+    def __init__(self, message: str, needed: int = 0, *, is_outdated: bool = False) -> None:
+        self.needed, self.is_outdated = needed, is_outdated
         super().__init__(message)
 
 

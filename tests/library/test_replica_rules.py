@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from oarlock.library.consistency import replica_rules as rules
-from oarlock.library.consistency.checksum_messages import ResultChecksums, StateChecksums
+from oarlock.library.consistency.checksum_messages import Deployed, ResultChecksums, StateChecksums
 from oarlock.machine.fingerprints import Fingerprints, shape_bits
 from oarlock.machine.snapshots.state_sums import LIVE, SumKey, parse_key, parse_sums
 from oarlock.raft import Configuration
@@ -200,3 +200,38 @@ def test_nobody_follows_if_a_member_of_unknown_age_differs() -> None:
 
 def test_a_member_with_another_class_is_not_followed() -> None:
     assert follows((10, 20, 30), schemas=(7, 0, 0)) == 2
+
+
+def final_sources(
+    values: tuple[int, ...], since: tuple[int, ...], *, is_unsettled: bool = True, may_differ: bool = True
+) -> list[int | None]:
+    """Return whom each voter follows after a deployment."""
+    latest = {
+        each: StateChecksums(50, {"|total": value}, deployed=Deployed(index, is_unsettled, may_differ))
+        for each, (value, index) in enumerate(zip(values, since, strict=True), 1)
+    }
+    stated = {each: parse_sums(message.sums) for each, message in latest.items()}
+    voters = Configuration(voters=tuple(latest))
+    return [rules.final_source(voters, each, stated, [parse_key("|total")], latest) for each in latest]
+
+
+def test_after_a_deployment_the_most_voters_win_and_then_the_eldest() -> None:
+    assert final_sources((7, 8, 9), (20, 10, 30)) == [2, None, 2]
+    assert final_sources((6, 7, 8, 9, 9), (10, 20, 30, 50, 40)) == [5, 5, 5, None, None]
+
+
+def test_a_deployment_that_is_settled_or_saw_no_command_explains_nothing() -> None:
+    assert final_sources((7, 8, 9), (20, 10, 30), is_unsettled=False) == [None] * 3
+    assert final_sources((7, 8, 9), (20, 10, 30), may_differ=False) == [None] * 3
+
+
+def test_a_deployment_is_not_finished_while_a_voter_is_silent_or_has_other_code() -> None:
+    same, other = (StateChecksums(50, {}, sources=each, deployed=Deployed(1, True, True)) for each in (0, 1))
+    assert rules.is_deployment_finished(THREE, 1, {1: same, 2: same, 3: same})
+    for third in ({}, {3: other}, {3: StateChecksums(50, {})}):
+        assert not rules.is_deployment_finished(THREE, 1, {1: same, 2: same} | third)
+
+
+def test_the_first_quarantined_state_of_each_series_and_the_newest_are_kept() -> None:
+    assert rules.least_distinct([5, 50, 9000, 9020, 9021]) == 9020
+    assert rules.least_distinct([5, 50, 9000, 9001]) == 50

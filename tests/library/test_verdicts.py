@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from oarlock import Reject, Retry
+from oarlock import Reject, Retry, WrongVersion
 from oarlock.library.recipes.verdicts import Verdict, judge, judge_unreadable
 
 
@@ -36,3 +36,10 @@ def test_an_unreadable_item_is_logged_and_retried_with_a_doubling_delay(caplog):
     text = "this worker cannot read the item: no Mail"
     assert judge_unreadable(ValueError("no Mail"), 7, 3, 5, 0.5) == Verdict("retry", 2.0, text)
     assert caplog.messages == [f"attempt 3 of job 7 has failed, because {text}"]
+
+
+@pytest.mark.parametrize("error", [WrongVersion("new"), ExceptionGroup("", [WrongVersion("new")])])
+def test_a_wrong_version_costs_no_attempt_and_is_not_retried_at_once(error):
+    assert judge(error, 3, 3, 0.0) == Verdict("refund", 1.0)
+    assert judge(error, 3, 3, 4.0) == Verdict("refund", 4.0)
+    assert judge(ExceptionGroup("", [error, KeyError()]), 3, 3).outcome == "bury"

@@ -66,7 +66,8 @@ class ClusterHandle(Requests[M]):
             RequestTimeout: No majority could be reached in time. The error message lists the disconnected
                 members, and why each is disconnected.
             Busy: This member still refused requests when the time was up, for example during a repair.
-            Stopped: This member has stopped.
+            Stopped: This member has stopped. Or its code cannot apply an entry, and it has not got a peer's
+                state in time.
         """
         await self._access.wait_for_leader(self._timeout if timeout is None else timeout)
 

@@ -16,6 +16,9 @@ A snapshot covers only committed entries, and the leader only offers a snapshot 
 leader's own log, including the compacted part. The follower's log then matches the leader's up to the
 snapshot's index (3.5), whichever member wrote the snapshot.
 
+The driver may want an empty member to get a recent snapshot even if the log has all entries, because that
+member could apply them with other code. This only holds while the leader can write snapshots.
+
 Snapshots could spread a corrupt state to a majority. A member whose state may be corrupt (an *unverified*
 member) therefore provides no snapshot. If the leader's own state may be corrupt, the leader waits longer for
 a follower's snapshot before falling back to its own.
@@ -42,10 +45,20 @@ _START_OVER_TIMEOUTS = 10
 one of them may write a snapshot in vain."""
 
 
+def is_needed(raft: Raft, next_index: Index) -> bool:
+    """Whether a follower that lacks the entries from an index on has to get a snapshot."""
+    return next_index <= raft.log.base_index or (
+        next_index == 1 and raft.snapshots.index_for_empty_member() > 0
+    )
+
+
 def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
     """Send a follower one InstallSnapshot per heartbeat round, plus the newer entries to buffer."""
     if progress.state is not ProgressState.SNAPSHOT:
         progress.become_snapshot()
+        progress.snapshot_transfer.is_empty = progress.next_index == 1
+        # If the log could be sent instead, it is the leader that has to find out whether snapshots fail.
+        progress.snapshot_transfer.needs_leader = not raft.log.base_index
     round_, transfer = leading_of(raft).round, progress.snapshot_transfer
     if progress.round_sent >= round_:
         return
@@ -83,6 +96,8 @@ def seek(raft: Raft) -> None:
             continue
         transfer.offer(None)
         if alive:
+            if transfer.is_empty and (transfer.waiting_since == math.inf or raft.snapshots.is_failing):
+                transfer.required_index = raft.snapshots.index_for_empty_member()
             transfer.waiting_since = min(transfer.waiting_since, raft.now)
             _seek_for(raft, peer, transfer)
         else:
@@ -120,7 +135,9 @@ def _seek_for(raft: Raft, peer: NodeId, transfer: SnapshotTransfer) -> None:
             # Prefer a follower that holds a permit: after a restart, it does not know that it has one.
             verified = [other for other in others if not others[other].snapshot_transfer.unverified]
             writer = max(others, key=lambda id_: (id_ in writing, id_ in verified, others[id_].match_index))
-            needed = max(transfer.continues_after(raft.log.base_index), transfer.index_min)
+            needed = max(
+                transfer.continues_after(raft.log.base_index), transfer.index_min, transfer.required_index
+            )
             raft.send(
                 SnapshotPermitReply(term=raft.term, sender=raft.id, to=writer, granted=False, needed=needed)
             )
@@ -142,8 +159,8 @@ def _offer(raft: Raft, peer: NodeId, stored: StoredSnapshot | None, source: Node
 
 
 def is_usable(raft: Raft, transfer: SnapshotTransfer, stored: StoredSnapshot | None) -> bool:
-    """Whether all entries after a snapshot are in the leader's log or the follower's buffer."""
-    if stored is None:
+    """Whether a snapshot is recent enough, and the leader's log or the follower's buffer continues it."""
+    if stored is None or stored.snapshot.index < transfer.required_index:
         return False
     index, base_index = stored.snapshot.index, raft.log.base_index
     buffered = transfer.continues_after(base_index) <= index < base_index

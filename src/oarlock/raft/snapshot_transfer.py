@@ -35,6 +35,10 @@ class SnapshotTransfer:
         """The index of the last snapshot that the follower could not fetch from another follower."""
         self.index_min: Index = 0
         """The lowest index that another follower's snapshot must have: see `start_over`."""
+        self.is_empty = False
+        """Whether the follower has no entries."""
+        self.required_index: Index = 0
+        """The lowest index that any snapshot must have: see `SnapshotState.index_for_empty_member`."""
         self.started_over_at = -math.inf
         self.waiting_since = math.inf
         """When the follower started waiting for a snapshot; infinity if it is unresponsive or not waiting."""

@@ -16,6 +16,7 @@ consistent with the snapshots:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from oarlock.errors import invariant
@@ -68,6 +69,14 @@ class SnapshotState:
         """Index of the snapshot that is replacing the state machine's state, or 0."""
         self.unverified = False
         """Whether the state machine may be corrupt, for example because a consistency check is pending."""
+        self.unrepeatable_index: Callable[[], Index] | None = None
+        """Returns the last entry that an empty member must get in a snapshot instead of applying it, or 0."""
+        self.is_failing = False
+        """Whether the latest attempt to write a snapshot has failed for a reason that may last."""
+
+    def index_for_empty_member(self) -> Index:
+        """Return the lowest index of a snapshot for an empty member; 0 if the log will do, or has to."""
+        return 0 if self.unrepeatable_index is None or self.is_failing else self.unrepeatable_index()
 
     @property
     def intact(self) -> StoredSnapshot | None:

@@ -277,7 +277,7 @@ class SnapshotWriter:
 
     def _on_timer(self) -> None:
         self._timer = None
-        self._failed = self.raft.snapshots.backing_off = False
+        self._failed = self.raft.snapshots.backing_off = self.raft.snapshots.is_failing = False
         if self._writing is None:
             self._request_if_due()
             self.host.wake()
@@ -407,7 +407,9 @@ class SnapshotWriter:
             self.host.fail(error)
             return
         delay = self.policy.retry_after  # also for a full disk, because checking for space costs nothing
-        if isinstance(error, CaptureFailed) and error.__cause__ is None:
+        is_transient = isinstance(error, CaptureFailed) and error.__cause__ is None
+        self.raft.snapshots.is_failing = not is_transient
+        if is_transient:
             delay /= 5  # nothing is broken: the store aborted the capture in favor of a write
         elif not isinstance(error, DiskFull):
             self._delay = delay = max(delay, min(2 * self._delay, _RETRY_SECONDS_MAX))

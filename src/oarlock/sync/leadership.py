@@ -22,9 +22,9 @@ from typing import Any, TypeVar
 from oarlock.errors import LeadershipLost
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking
 from oarlock.host.concurrency.threads import is_blocking
-from oarlock.library.recipes.leadership import PAUSE_SECONDS
 from oarlock.library.recipes.leadership import ReplicaLeadership as AsyncReplicaLeadership
 from oarlock.library.recipes.running import is_interruption
+from oarlock.library.recipes.verdicts import restart_delay
 from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.runtime.leader_jobs import enter_job, leave_job
 from oarlock.sync.background import wait
@@ -66,7 +66,8 @@ class ReplicaLeadership(Held):
             except Exception as error:
                 if not is_interruption(error):
                     raise
-            time.sleep(PAUSE_SECONDS)
+                delay = restart_delay(error)
+            time.sleep(delay)
 
     def check(self) -> None:
         """Raise `LeadershipLost` if this member has lost the leadership, or may have. This sends no message.

@@ -19,7 +19,7 @@ from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job as AsyncJob
 from oarlock.library.recipes.lock import Lock as AsyncLock
 from oarlock.library.recipes.running import is_interruption
-from oarlock.library.recipes.watch import PAUSE_SECONDS
+from oarlock.library.recipes.verdicts import restart_delay
 from oarlock.library.recipes.watch import Watch as AsyncWatch
 from oarlock.sync.background import unless_allowed, wait
 from oarlock.sync.held_lease import INSTEAD as INSTEAD
@@ -58,7 +58,8 @@ class ReplicaLock(HeldLease[AsyncLock]):
             except Exception as error:
                 if not (lock.token and is_interruption(error)):
                     raise
-            time.sleep(PAUSE_SECONDS)
+                delay = restart_delay(error)
+            time.sleep(delay)
 
 
 class Job(HeldLease[AsyncJob[T]], Generic[T]):

@@ -71,13 +71,24 @@ def test_a_ready_member_is_repaired_under_faults_reproducibly() -> None:
 
 @pytest.mark.slow
 def test_a_damaged_leader_is_restarted_if_a_replacement_waits_for_its_snapshot(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, find_seed: FindSeed
 ) -> None:
-    [plan] = plans_of([8804494])  # One follower loses its data, and the other needs a snapshot.
-    with quiet():
-        assert not run_plan(plan).failure
-    monkeypatch.setattr(divergences, "_REPLACEMENT_SECONDS", math.inf)
-    assert "has not recovered" in failure_of(plan), "this seed no longer needs the restart"
+    usual = plan_with(workload="named").parameters
+    plan = Plan(
+        seed=1,
+        parameters=replace(
+            usual, safety_seconds=4.0, snapshot_entries=1_000_000, trailing_entries=5, priorities=(3, 0, 0)
+        ),
+        # One follower needs a snapshot, and the other loses its data.
+        faults=(Fault(1.5, "kill", ("n2",), 2.0, 0.5), Fault(3.2, "lose_data", ("n3",), 0.3, 0.5)),
+        divergences=(Divergence(3.0, "extra_lock", on_leader=True),),
+    )
+    with monkeypatch.context() as patch:
+        patch.setattr(divergences, "_REPLACEMENT_SECONDS", math.inf)
+        seed = find_seed(
+            range(1, 20), lambda seed: "has not recovered" in failure_of(replace(plan, seed=seed))
+        )
+    assert not failure_of(replace(plan, seed=seed))
 
 
 def test_a_divergence_that_does_not_suit_the_workload_is_refused() -> None:

@@ -21,19 +21,20 @@ from oarlock.library.consistency.checksum_files import (
     read_checksums,
     remove_checksums,
 )
-from oarlock.library.consistency.code_identity import identify
+from oarlock.library.consistency.code_identity import Code, identify
 from oarlock.library.consistency.outside_state import OutsideState
-from oarlock.library.consistency.replay_check import ReplayCheck
+from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
 from oarlock.library.large_captures import LargeCapture, LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.fingerprints import REMEMBERED
 from oarlock.machine.ports import Steps, TakesLong, UnreadableSnapshot, run_steps
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.cursor import Chunks
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
-from oarlock.machine.versions import NewerVersion
+from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.runtime.pacing import with_rests
 from oarlock.storage.archive import Archive
@@ -67,6 +68,9 @@ class CheckedMachine:
         unload: If set, it takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.
         same_code: If set, it limits the entries that followers get: see `oarlock.runtime.snapshot_writer`.
         new_logic: The commands that have changed since the last start, without a declared version.
+        has_other_code: Whether anything in the code has changed since the last start.
+        warns_of_edits: Whether a changed command is still to be reported. False if a build protects the edit.
+        is_snapshot_optional: Returns whether the log can replace a snapshot, which is then verified strictly.
     """
 
     def __init__(
@@ -86,9 +90,12 @@ class CheckedMachine:
         self.unload: Callable[[], list[Any]] | None = None
         self.same_code: range | None = None
         self.new_logic: list[str] = []
+        self.has_other_code = False
+        self.warns_of_edits = True
+        self.is_snapshot_optional: Callable[[], bool] = lambda: False
         self.snapshot_problem = ""
         self._data_dir = data_dir
-        self._opened = False
+        self._opened = self._has_run_before = False
         self._stops: dict[int, list[Callable[[], None]]] = {}
         self.code = identify(adapter)
         self._outside_state = OutsideState(adapter)
@@ -109,6 +116,14 @@ class CheckedMachine:
     @property
     def can_restore(self) -> bool:
         return self.adapter.can_restore
+
+    @property
+    def executed_index(self) -> int:
+        """The index of the application's latest command that this process has executed, or 0."""
+        last_run = self.adapter.last_run.copy()  # A worker thread may be applying commands.
+        return max(
+            (last_run[name] for name in last_run if not name.startswith((BUILT_IN, SWITCH))), default=0
+        )
 
     def at(self, index: int, call: Callable[[], None]) -> None:
         """Schedule a callback for when `index` is applied. The callback is dropped if a snapshot skips it."""
@@ -135,6 +150,28 @@ class CheckedMachine:
         self._majority_sources = sources
         if self.files is not None:
             self.files.set_canary_of(sources if sources == self._previous_sources else 0)
+
+    def note_other_code(self, code: Code, member: str) -> None:
+        """Compare the commands with another member's, if this one has no record of its own previous code."""
+        if self.applied_index and not self._has_run_before:
+            self._warn_of_edits(code, f"differs from that on {member}")
+
+    def _warn_of_edits(self, other: Code, how: str) -> None:
+        edited = self.code.changed(other, [name for name in self.code.commands if name in other.commands])
+        if not (edited and self.warns_of_edits):
+            return
+        self.warns_of_edits = False
+        names = ", ".join(f"{self.adapter.commands.label}.{name}" for name in edited[:NAMES_MAX])
+        _log.warning(
+            "the code of %s %s, but the class declares no new version. If old and new code give a command "
+            "different effects, answers that members give during the deployment may be taken back. To deploy "
+            "an edit safely, pass build= to Replica on all members first; or declare version=%d, and put the "
+            "new logic under `if oarlock.machine_version() >= %d`",
+            names + (f" and {len(edited) - NAMES_MAX} more" if len(edited) > NAMES_MAX else ""),
+            how,
+            self.code.version + 1,
+            self.code.version + 1,
+        )
 
     def note(self, omissions: Sequence[str]) -> None:
         """Publish what a snapshot would omit, and log each finding once."""
@@ -194,14 +231,14 @@ class CheckedMachine:
         if self.captures is not None and self.captures.is_needed:
             return LargeCapture(partial(self._capture_large, self.captures))
         with self._noting_failure(), activity("snapshot"):
-            capture = self.adapter.capture(whole=self.closing)
+            capture = self.adapter.capture(whole=self.closing or self.is_snapshot_optional())
         return ChunkSource(partial(self._chunks, capture), capture.close)
 
     async def _capture_large(self, captures: LargeCaptures, on_frozen: Callable[[], None]) -> Capture:
         def begin() -> Stepwise[Capture]:
             self._check_capturable()
             on_frozen()
-            return self.adapter.capture_steps(whole=self.closing)
+            return self.adapter.capture_steps(whole=self.closing or self.is_snapshot_optional())
 
         with self._noting_failure(lasting_only=True):
             capture = await captures.snapshot(begin)
@@ -309,6 +346,8 @@ class CheckedMachine:
         directory, owner = data_dir / DIRECTORY, _owner(data_dir)
         try:
             recorded = read_checksums(directory, owner)
+            self._has_run_before = recorded.code is not None
+            self.has_other_code = recorded.code is not None and recorded.code.whole != self.code.whole
             if recorded.canary_of == self.code.sources:  # the majority has applied the log with this code
                 remove_checksums(directory)
                 recorded = RecordedChecksums()
@@ -320,6 +359,7 @@ class CheckedMachine:
             self._previous_sources = recorded.canary_of if is_same else recorded.code.sources
             common = [name for name in self.code.commands if name in recorded.code.commands]
             self.new_logic = [] if is_same else self.code.changed(recorded.code, common)
+            self._warn_of_edits(recorded.code, "has changed since this member last ran")
         self.note_majority(self._majority_sources)
         self.expect(ReplayCheck(self.adapter, recorded, self.code, str(directory)))
 

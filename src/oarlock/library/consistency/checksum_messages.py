@@ -28,6 +28,17 @@ class ChecksumRequest(msgspec.Struct, frozen=True, tag="compare"):
     index: int
 
 
+class Deployed(msgspec.Struct, frozen=True):
+    """What a member knows about the latest deployment or rollback."""
+
+    since: int
+    """The index from which the member has computed its state with its present code."""
+    is_unsettled: bool
+    """Whether some member's code has changed since this member was known to have the state of the others."""
+    may_differ: bool
+    """Whether this member has executed a command, or gained an attribute, since that change."""
+
+
 class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
     """The response to a `ChecksumRequest`, which is broadcast to all members."""
 
@@ -41,6 +52,8 @@ class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
     """The sender's `Code.sources`."""
     ran_new_logic: bool = False
     """Whether the sender has run a command that its latest deployment has changed."""
+    deployed: Deployed | None = None
+    """None if the sender runs Oarlock 0.6 or earlier."""
 
 
 class Suspect(msgspec.Struct, frozen=True, tag="suspect"):

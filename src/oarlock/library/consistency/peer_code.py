@@ -51,6 +51,8 @@ class CodeReport(msgspec.Struct, frozen=True, tag="code"):
     """The sender's schema, which is only sent to a member that does not know it."""
     sources: int = 0
     """The sender's `Code.sources`."""
+    details: Code | None = None
+    """The sender's code without its parameters, which is only sent to a member with other sources."""
 
 
 class PeerCode:
@@ -60,6 +62,7 @@ class PeerCode:
         levels: Returns the members' feature levels. They change when a member is first heard, which is a
             reason to announce the class at once.
         on_majority: Called with the `Code.sources` that a majority runs without this member, or 0.
+        on_other_code: Called with the code and the name of a member that had other sources at the start.
 
     Attributes:
         known: Whether the classes of a majority are known, and the other members have had time to answer.
@@ -74,6 +77,7 @@ class PeerCode:
         code: Code,
         levels: Callable[[], Mapping[NodeId, int]],
         on_majority: Callable[[int], None],
+        on_other_code: Callable[[Code, str], None],
     ) -> None:
         self._runtime, self._machine, self._code, self._levels = runtime, machine, code, levels
         self._reports: dict[NodeId, CodeReport] = {}
@@ -81,8 +85,10 @@ class PeerCode:
         self._differing: set[str] = set()
         """The commands whose parameters differ on some member."""
         self._renumbered: set[NodeId] = set()
+        self._first_sources: dict[NodeId, int] = {}
+        """The `Code.sources` that this member has found on the others at its start."""
         self.unsure: dict[str, list[NodeId]] = {}
-        self._on_majority = on_majority
+        self._on_majority, self._on_other_code = on_majority, on_other_code
         self._probes = CallProbes(runtime, machine)
         self._ticks_with_quorum = 0
         self.known = self.uniform = False
@@ -107,8 +113,17 @@ class PeerCode:
     def _announce(self, to: NodeId, schema: ClassSchema | None = None) -> None:
         knows = self._reports[to].checksum if to in self._reports else 0
         code, halted = self._code, self._runtime.halted is not None
+        is_edited = to in self._reports and self._reports[to].sources != code.sources
+        details = msgspec.structs.replace(code, parameters={}) if is_edited else None
         report = CodeReport(
-            self._machine.schema_checksum, knows, code.whole, code.python, halted, schema, code.sources
+            self._machine.schema_checksum,
+            knows,
+            code.whole,
+            code.python,
+            halted,
+            schema,
+            code.sources,
+            details,
         )
         send(self._runtime, report, [to])
 
@@ -123,6 +138,9 @@ class PeerCode:
             self._reports[sender], self._schemas[sender] = report, schema
             machine.commands.other_versions.learn(machine.schema.parameters, schema.parameters)
             self._update()
+        # If a member's code changes later, it is that member that reports the edit.
+        if report.details is not None and self._first_sources.get(sender) == report.sources:
+            self._on_other_code(report.details, member_name(self._runtime.raft, sender))
         if report.knows != machine.schema_checksum or self._reports.get(sender) is not report:
             self._announce(sender, None if schema is machine.schema else machine.schema)
 
@@ -137,6 +155,8 @@ class PeerCode:
         self._differing = rules.differing_commands(own, self._schemas)
         self._renumbered = rules.renumbered_members(own, self._schemas)
         self.unsure = rules.commands_to_probe(own, edited)
+        if not self.known:
+            self._first_sources = sources
         self.known |= self._is_quorum(self._schemas) and self._ticks_with_quorum >= self._ticks_to_wait()
         self.uniform = self.known and not (self._differing or self.unsure)
         named = {member: with_names_of(own, schema) for member, schema in self._schemas.items()}
@@ -248,6 +268,18 @@ class PeerCode:
         }
         own = rules.MemberCode(self._machine.schema, self._code.whole)
         return rules.state_sources(self._runtime.configuration, obstacle, own, running)
+
+    def codes(self) -> dict[NodeId, int]:
+        """Return the `Code.whole` of the other members that have announced it."""
+        return {member: report.code for member, report in self._reports.items()}
+
+    @property
+    def is_mixed(self) -> bool:
+        """Whether some voter has other source files than this member."""
+        voters = self._runtime.configuration.voters
+        return any(
+            self._reports[each].sources != self._code.sources for each in voters if each in self._reports
+        )
 
     def is_renumbered(self, member: NodeId) -> bool:
         """Whether a member encodes equal values differently, so that only checksums by name can agree."""

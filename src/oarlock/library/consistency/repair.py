@@ -19,6 +19,8 @@ import msgspec
 
 from oarlock.errors import OarlockError
 from oarlock.library.backups import back_up
+from oarlock.library.consistency.deployment_watch import DeploymentWatch
+from oarlock.library.consistency.replica_rules import least_distinct
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter, encode_close
@@ -31,10 +33,13 @@ _log = logging.getLogger("oarlock.library")
 
 DIRECTORY = "contradicted"
 KEPT_MAX = 10
-"""Limit on automatic repairs. A member that diverges this often probably has a persistent fault."""
+"""Limit on the quarantined states, and on the repairs while no member's code changes.
+
+A member that diverges this often has a persistent fault, or an edit that the majority lacks.
+"""
 _RETRY_SECONDS = 2.0
 _FOLLOW_SECONDS = 6.0
-"""How long `follow` waits for a member to offer a snapshot."""
+"""How long `follow` waits for a member to offer a snapshot, at the first attempt."""
 _POLL_SECONDS = 0.05
 
 
@@ -57,7 +62,10 @@ class Repair:
         data_dir: The directory in which diverged states are quarantined. None: diverged states are discarded.
     """
 
-    def __init__(self, runtime: Runtime, machine: MachineAdapter, data_dir: Path | None) -> None:
+    def __init__(
+        self, runtime: Runtime, machine: MachineAdapter, data_dir: Path | None, deployment: DeploymentWatch
+    ) -> None:
+        self._deployment = deployment
         self._runtime = runtime
         self._machine = machine
         self._directory = None if data_dir is None else data_dir / DIRECTORY
@@ -84,7 +92,9 @@ class Repair:
         self._offers.clear()
         while runtime.halted is not None:
             try:
+                await self._check_limit()
                 await self._quarantine()
+                self._deployment.repairs += 1
                 break
             except (OarlockError, OSError) as error:
                 runtime.halt(OarlockError(f"{why}. Waiting, because quarantine failed: {error}"))
@@ -99,34 +109,53 @@ class Repair:
             else:
                 await asyncio.sleep(_POLL_SECONDS)
 
-    async def follow(self, source: NodeId) -> None:
-        """Take the state of a member that has run the new code longer, or else keep the own one."""
+    async def follow(self, source: NodeId) -> bool:
+        """Take the state of a member that has run the new code longer. Return False if the own one stays."""
         runtime, clock = self._runtime, asyncio.get_running_loop().time
-        name = member_name(runtime.raft, source)
+        name, loaded_at = member_name(runtime.raft, source), self._machine.replaced_at
+        # The source may have needed more time to write a large snapshot.
+        patience = _FOLLOW_SECONDS * 2**self._deployment.attempts
+        self._deployment.attempts += 1
         runtime.halt(why := OarlockError(f"fetching the state of {name}, which has run the new code longer"))
         self._offers.clear()
         with suppress(OarlockError, OSError):  # the difference is reported already
             await self._quarantine()
-            deadline = clock() + _FOLLOW_SECONDS
+            deadline = clock() + patience
             while runtime.halted is why and clock() < deadline:
                 await self.fetch_from(source, runtime.applied_index)
         while runtime.halted is why:
             runtime.resume()
             await asyncio.sleep(_POLL_SECONDS)
+        return self._machine.replaced_at != loaded_at
+
+    async def _check_limit(self) -> None:
+        if self._directory is None or self._deployment.repairs < KEPT_MAX:
+            return
+        if len(await asyncio.to_thread(self.quarantined)) >= KEPT_MAX:
+            raise OarlockError(
+                f"{self._directory} already holds {KEPT_MAX} quarantined states. Complete the deployment, "
+                "roll it back, or correct the code: this member resumes when any member's code changes"
+            )
 
     async def _quarantine(self) -> None:
         if self._directory is None:
             return
-        if len(await asyncio.to_thread(self.quarantined)) >= KEPT_MAX:
-            raise OarlockError(
-                f"{self._directory} already holds {KEPT_MAX} quarantined states: correct the code, and "
-                "remove them"
-            )
         await asyncio.to_thread(self._directory.mkdir, exist_ok=True)
         path = self._directory / f"{self._runtime.applied_index}.backup"
         # No child is needed, because a halted member has no commands that would wait.
         await back_up(self._runtime, self._machine, path, LargeCaptures(self._runtime, self._machine))
         _log.warning("quarantined this member's state in %s", path)
+        await asyncio.to_thread(self._delete_surplus, path)
+
+    def _delete_surplus(self, newest: Path) -> None:
+        """Keep `KEPT_MAX` states, besides those that an operator has renamed. Blocks."""
+        paths = {int(each.stem): each for each in map(Path, self.quarantined()) if each.stem.isdecimal()}
+        # A state with a higher index is from before a restore, and may be the only copy of its writes.
+        paths = {index: each for index, each in paths.items() if index <= int(newest.stem)}
+        while len(paths) > KEPT_MAX:
+            path = paths.pop(least_distinct(paths))
+            path.unlink(missing_ok=True)
+            _log.warning("deleted %s, because only %d quarantined states are kept", path, KEPT_MAX)
 
     async def fetch_from(self, source: NodeId, after: int) -> None:
         """Request a snapshot above an index from a member, and install the first that is offered."""

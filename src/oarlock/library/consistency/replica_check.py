@@ -42,6 +42,7 @@ from oarlock.library.consistency.checksum_messages import (
     Suspect,
 )
 from oarlock.library.consistency.code_rules import Obstacle
+from oarlock.library.consistency.deployment_watch import DeploymentWatch
 from oarlock.library.consistency.extension_checksums import extension_sums, mark_disabled
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
@@ -82,6 +83,8 @@ _DISPUTE_INTERVALS = 4
 """Number of check intervals for which a member waits for missing checksums after a result mismatch."""
 _SUSPECT_INTERVALS = 4
 """Number of check intervals for which a peer counts as suspect after it has said so."""
+_FOLLOW_ATTEMPTS = 5
+"""How often a member tries to follow another after a deployment. Its requests wait during each attempt."""
 _KEPT = 8
 """How many recent checksums are kept: messages per member for results, and log indexes for the state."""
 _REPORTS_MAX = 20
@@ -119,12 +122,14 @@ class ReplicaCheck:
         machine: CheckedMachine,
         repair: Repair,
         peers: PeerCode,
+        deployment: DeploymentWatch,
         *,
         trusted: asyncio.Event,
         holding: Callable[[], AbstractAsyncContextManager[None]],
         cpu_time: Callable[[], float],
     ) -> None:
         self._peers = peers
+        self._deployment = deployment
         self._cpu_time = cpu_time
         self._runtime = runtime
         self._checked = machine
@@ -164,6 +169,8 @@ class ReplicaCheck:
         """The members whose state is to replace this member's. Empty unless that has been decided."""
         self._follows = False
         """Whether `_sources` is no majority, but has run the new code for longer than this member."""
+        self._follow_after = -math.inf
+        """When this member may try again to follow another."""
         self._awake = asyncio.Event()
         self._latest_mismatch = ""
         self._logged: set[str] = set()
@@ -174,7 +181,7 @@ class ReplicaCheck:
         """Compare checksums with peers, and repair this member if it diverges. Runs until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._sum_states())
-            tasks.create_task(self._announce_suspicion())
+            tasks.create_task(self._keep_informed())
             while True:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(INTERVAL):
@@ -191,11 +198,13 @@ class ReplicaCheck:
                 else:
                     self._request_if_due()
 
-    async def _announce_suspicion(self) -> None:
+    async def _keep_informed(self) -> None:
+        """Announce a suspicion, and watch for deployments, also while `run` waits for a repair."""
         while True:
             await asyncio.sleep(INTERVAL)
             if not self.trusted.is_set():
                 self._send(Suspect())
+            await self._deployment.save()
 
     def _is_suspect(self, peer: NodeId) -> bool:
         return self._clock() < self._suspect_until.get(peer, -math.inf)
@@ -220,11 +229,7 @@ class ReplicaCheck:
     async def _get_repaired(self) -> None:
         self._mark(wrong=True)
         if self._follows:
-            source = self._sources[0]
-            async with self._holding():
-                if self._runtime.halted is None:
-                    await self._repair.follow(source)
-            self._end_rollout()  # There is only one attempt, because the member does not serve meanwhile.
+            await self._follow(self._sources[0])
         else:
             sources = partial(self._current_sources, self._sources)
             await self._repair.replace_state(self._latest_mismatch, sources)
@@ -233,6 +238,16 @@ class ReplicaCheck:
         self._trust()
         if self._runtime.halted is None:
             self._mark(wrong=False)
+
+    async def _follow(self, source: NodeId) -> None:
+        began, codes = self._clock(), self._peers.codes()
+        async with self._holding():
+            has_followed = self._runtime.halted is None and await self._repair.follow(source)
+        self._end_rollout()  # The next attempt waits for the end of the deployment.
+        if not has_followed:
+            self._follow_after = self._clock() + max(self._clock() - began, STATE_INTERVAL)
+        elif codes == self._peers.codes():
+            self._deployment.settle(self._machine.applied_index)
 
     def _send(self, message: Message) -> None:
         send(self._runtime, message, self._runtime.others)
@@ -418,7 +433,8 @@ class ReplicaCheck:
         machine = self._machine
         since = max(machine.replaced_at, 1) if machine.added or self._checked.new_logic else 0
         ran = any(name in machine.last_run for name in self._checked.new_logic)
-        state = StateChecksums(index, sums, machine.schema_checksum, since, self._checked.code.sources, ran)
+        sources, deployed = self._checked.code.sources, self._deployment.observe()
+        state = StateChecksums(index, sums, machine.schema_checksum, since, sources, ran, deployed)
         # The results go first, so that the others can name the command if the states differ.
         self._send_results()
         self._send(state)
@@ -451,14 +467,23 @@ class ReplicaCheck:
         if found.verdict is Verdict.WRONG:
             self._replace_from(found.sources, follows=False)
         elif found.verdict is Verdict.DISPUTED and self._machine.snapshots_enabled:
-            latest, added = self._latest_of, self._machine.added
-            eldest = rules.member_to_follow(configuration, own, stated, found.differing, latest, added)
-            if eldest is not None:
+            if (eldest := self._member_to_follow(stated, found.differing)) is not None:
                 self._replace_from([eldest], follows=True)
         elif found.verdict is Verdict.RIGHT and not self._sources:
             self._note_right(index)
             if not found.differing:
                 self._note_equal(index, stated)
+
+    def _member_to_follow(
+        self, stated: Mapping[NodeId, ParsedSums], differing: Sequence[SumKey]
+    ) -> NodeId | None:
+        configuration, own = self._runtime.configuration, self._runtime.node_id
+        latest = {each: self._latest_of[each] for each in stated}
+        if not rules.is_deployment_finished(configuration, own, latest):
+            return rules.member_to_follow(configuration, own, stated, differing, latest, self._machine.added)
+        if self._deployment.attempts >= _FOLLOW_ATTEMPTS or self._clock() < self._follow_after:
+            return None
+        return rules.final_source(configuration, own, stated, differing, latest)
 
     def _note_right(self, index: int) -> None:
         """Clear this member, whose state at an index is the majority's, of an earlier suspicion."""
@@ -474,6 +499,7 @@ class ReplicaCheck:
         if {*runtime.others} <= stated.keys():
             if len({self._latest_of[each].sources for each in stated}) == 1:
                 self._end_rollout()
+                self._deployment.settle(index)
             if runtime.difference is not None and runtime.difference.index <= index:
                 self._mark(settled=True)
 

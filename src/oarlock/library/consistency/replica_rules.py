@@ -7,8 +7,10 @@ and acts on these rules.
 from __future__ import annotations
 
 from array import array
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import NamedTuple
 
 from oarlock.library.consistency.checksum_messages import ResultChecksums, StateChecksums
@@ -209,7 +211,50 @@ def repair_sources(
     return others if is_quorum(configuration, others) else []
 
 
+def least_distinct(indexes: Collection[int]) -> int:
+    """Return which of three or more quarantined states to delete, given their log indexes.
+
+    It is the one that follows its predecessor most closely, and so has the fewest commands of its own. The
+    first state of a series of repairs thus stays, and so do the oldest and the newest of all.
+    """
+    _, index = min((later - earlier, later) for earlier, later in pairwise(sorted(indexes)[:-1]))
+    return index
+
+
 # ---- Deployments
+
+
+def is_deployment_finished(
+    configuration: Configuration, member: NodeId, latest: Mapping[NodeId, StateChecksums]
+) -> bool:
+    """Whether all voters have reported, run a member's code, and decide by `final_source`."""
+    return all(
+        each in latest
+        and latest[each].sources == latest[member].sources
+        and latest[each].deployed is not None
+        for each in configuration.voters
+    )
+
+
+def final_source(
+    configuration: Configuration,
+    member: NodeId,
+    stated: Mapping[NodeId, ParsedSums],
+    differing: Sequence[SumKey],
+    latest: Mapping[NodeId, StateChecksums],
+) -> NodeId | None:
+    """Return whose state a member takes in a dispute after a finished deployment; None if it keeps its own.
+
+    The state of the most voters wins, so the choice stays the same once one of them has followed it. In a
+    tie, the state of the *eldest* wins, which has run the present code longest.
+    """
+    deployed = {each: found for each in stated if (found := latest[each].deployed) is not None}
+    if not (deployed[member].is_unsettled and any(each.may_differ for each in deployed.values())):
+        return None  # A command is not deterministic, so the members would soon differ again.
+    values = {each: tuple(stated[each].get(key) for key in differing) for each in stated}
+    votes = Counter(values[each] for each in configuration.voters)
+    source = min(configuration.voters, key=lambda each: (-votes[values[each]], deployed[each].since, each))
+    return source if values[source] != values[member] else None
 
 
 def member_to_follow(
@@ -220,7 +265,7 @@ def member_to_follow(
     latest: Mapping[NodeId, StateChecksums],
     added: Collection[str],
 ) -> NodeId | None:
-    """Return the member whose state a member takes in a dispute, or None if it keeps its own.
+    """Return whose state a member takes in a dispute during a deployment; None if it keeps its own.
 
     A deployment leaves no majority, because each member has run the new code since its own restart. If the
     deployment explains the dispute, the members follow the *eldest*, which has run the new code longest.

@@ -11,6 +11,7 @@ from pathlib import Path
 from oarlock.errors import OarlockError
 from oarlock.library.access import Access
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.new_members import send_snapshots_to_new_members
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.library.member.features import Features, Restored
@@ -95,10 +96,18 @@ class Components:
         self._runtime, machine, adapter = runtime, self.machine, self.machine.adapter
         machine.captures = LargeCaptures(runtime, adapter, may_fork=self._may_fork, cpu_time=self._cpu_time)
         parts.push_async_callback(machine.captures.close)
+        send_snapshots_to_new_members(runtime.raft, machine)
         trusted = asyncio.Event()
         trusted.set()
         self.rollout = rollout = Rollout(runtime, adapter, automatic=self._auto_upgrade)
-        peers = PeerCode(runtime, adapter, machine.code, rollout.levels, on_majority=machine.note_majority)
+        peers = PeerCode(
+            runtime,
+            adapter,
+            machine.code,
+            rollout.levels,
+            on_majority=machine.note_majority,
+            on_other_code=machine.note_other_code,
+        )
         features = Features(runtime, adapter, rollout, restored, had_data=had_data)
         self.frontend = frontend = Frontend(runtime, adapter, rollout, trusted, features, peers)
         self.safeguards = safeguards = Safeguards(

@@ -14,11 +14,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, UsageError
+from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, Stopped, UsageError
 from oarlock.host.clock import suspended
 from oarlock.host.timeouts import wait_for
 from oarlock.library.changes import StateChange, change_since
 from oarlock.library.connections import disconnected_peers, secret_mismatch
+from oarlock.library.consistency.code_rules import obstacle_of
 from oarlock.library.methods import Methods
 from oarlock.library.remote.messages import ROLLED_BACK
 from oarlock.machine import MachineAdapter, encode_close
@@ -158,7 +159,7 @@ class Reads:
             del error  # Its traceback refers to this frame, which would close a cycle.
 
     async def _retry_barrier(self, timeout: float) -> None:
-        """Run a barrier once this member accepts requests again. Raises `Busy` if it does not in time."""
+        """Run a barrier once this member accepts requests again. Raises its refusal at the timeout."""
         deadline = self._loop.time() + timeout
         while True:
             try:
@@ -166,7 +167,19 @@ class Reads:
             except Busy:
                 if self._loop.time() >= deadline:
                     raise
+            except Stopped:
+                if not await self._resumes_by(deadline):
+                    raise
             await asyncio.sleep(_RETRY_SECONDS)
+
+    async def _resumes_by(self, deadline: float) -> bool:
+        """If a peer's state can take this halted member past an entry, wait for it. Raises `Stopped`."""
+        runtime = self.runtime
+        if obstacle_of(runtime.halted, can_snapshot=self.machine.can_snapshot) is None:
+            return False
+        with suppress(TimeoutError):
+            await wait_for(runtime.until(lambda: runtime.halted is None), deadline - self._loop.time())
+        return runtime.halted is None
 
     def check_readable(self) -> None:
         """Raise `Stopped` or `Busy` if the state must not be read."""

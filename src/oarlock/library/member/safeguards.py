@@ -14,6 +14,7 @@ from oarlock.host.timeouts import wait_for
 from oarlock.library.consistency.chance_in_commands import chance_warnings
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.code_rules import Obstacle, obstacle_of
+from oarlock.library.consistency.deployment_watch import DeploymentWatch
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.refusals import refusal_of
 from oarlock.library.consistency.repair import Repair
@@ -66,7 +67,8 @@ class Safeguards:
     ) -> None:
         self._runtime = runtime
         self._machine = machine
-        self._repair = Repair(runtime, machine.adapter, data_dir)
+        self._deployment = DeploymentWatch(machine, peers, data_dir)
+        self._repair = Repair(runtime, machine.adapter, data_dir, self._deployment)
         self._quarantined: tuple[str, ...] = ()
         self._data_dir = data_dir
         self.tasks: list[asyncio.Task[None]] = []
@@ -78,6 +80,7 @@ class Safeguards:
             machine,
             self._repair,
             peers,
+            self._deployment,
             trusted=trusted,
             holding=holding,
             cpu_time=cpu_time,
@@ -107,6 +110,8 @@ class Safeguards:
             await self._replay()
         if isinstance(runtime.halted, IncompatibleCode):
             raise refusal_of(runtime.halted, self._machine.adapter)
+        await self._deployment.load()
+        parts.push_async_callback(self._deployment.save)
         tasks = [self._rollout.run, self._check.run, self._repair.serve]
         if self._data_dir is not None:
             tasks += [

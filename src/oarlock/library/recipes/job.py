@@ -48,6 +48,7 @@ from oarlock.library.recipes.verdicts import (
     REFUND,
     Verdict,
     backoff,
+    is_wrong_version,
     judge,
     judge_unreadable,
     label_of,
@@ -204,6 +205,8 @@ class Job(Lease, Generic[T]):
             raise error
         if isinstance(error, Retry):
             _log.info("attempt %d of job %s asks for a retry: %s", self.attempt, self._label, error)
+        elif is_wrong_version(error):
+            _log.warning("job %s waits for a deployment, which costs it no attempt: %s", self._label, error)
         else:
             _log.error("attempt %d of job %s has failed", self.attempt, self._label, exc_info=error)
         return True

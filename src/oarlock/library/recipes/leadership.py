@@ -24,6 +24,7 @@ from oarlock.host.clock import suspended
 from oarlock.host.concurrency.threads import CrossThreadCall, is_blocking
 from oarlock.library.access import MemberAccess
 from oarlock.library.recipes.running import is_interruption, run_job
+from oarlock.library.recipes.verdicts import restart_delay
 from oarlock.raft import Role
 from oarlock.runtime.leader_jobs import enter_job, leave_job
 
@@ -75,7 +76,8 @@ class ReplicaLeadership:
         step. This method neither returns nor starts the job again before that thread has ended.
 
         The job is also restarted if it raises `RequestTimeout`, `OutcomeUnknown` or `Busy`, which indicate an
-        outage. Any other exception propagates, and this member remains the leader.
+        outage, or `WrongVersion` during a deployment. Any other exception propagates, and this member remains
+        the leader.
 
         Args:
             job: A function, with or without `async`. It receives a `ReplicaLeadership`, which has the
@@ -95,7 +97,8 @@ class ReplicaLeadership:
             except Exception as error:
                 if not is_interruption(error):
                     raise
-            await asyncio.sleep(PAUSE_SECONDS)
+                delay = restart_delay(error)
+            await asyncio.sleep(delay)
 
     async def __aenter__(self) -> ReplicaLeadership:
         """Wait until this member is the confirmed leader and has applied all earlier committed entries."""

@@ -25,7 +25,8 @@ from oarlock.library.durations import Duration
 from oarlock.library.long_polls import EARLY
 from oarlock.library.recipes.lease import ABANDON_SECONDS, RENEW_AFTER, Handle, Lease
 from oarlock.library.recipes.running import is_interruption, run_job
-from oarlock.library.recipes.watch import OUTAGE, PAUSE_SECONDS, pause_after
+from oarlock.library.recipes.verdicts import restart_delay
+from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.machine.built_in.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
 
 R = TypeVar("R")
@@ -90,8 +91,8 @@ class Lock(Lease):
         """Run a job while holding the lock, and return its result.
 
         The job is cancelled if the lock is lost, and restarted when this process has the lock again. The job
-        is also restarted if it raises `RequestTimeout`, `OutcomeUnknown` or `Busy`. Any other exception
-        propagates.
+        is also restarted if it raises `RequestTimeout`, `OutcomeUnknown` or `Busy`, or `WrongVersion` during
+        a deployment. Any other exception propagates.
 
         A blocking function runs in a thread, which cannot be cancelled: it has to call `check` before each
         step. This method neither releases the lock nor starts the job again before that thread has ended.
@@ -108,7 +109,8 @@ class Lock(Lease):
             except Exception as error:
                 if not (lock.token and is_interruption(error)):
                     raise
-            await asyncio.sleep(PAUSE_SECONDS)
+                delay = restart_delay(error)
+            await asyncio.sleep(delay)
 
     def check(self) -> None:
         """Raise `LockLost` if the lock is lost or may have expired, or if its job was cancelled.

@@ -20,6 +20,7 @@ from oarlock.errors import (
     OutcomeUnknown,
     QueueEmpty,
     RequestTimeout,
+    WrongVersion,
 )
 from oarlock.host.concurrency.callbacks import call_async, is_async, require_runnable
 from oarlock.host.concurrency.threads import is_blocking, start_thread
@@ -128,7 +129,11 @@ def is_interruption(error: Exception) -> bool:
         return all(map(is_interruption, error.exceptions))
     if isinstance(error, LockHeld | QueueEmpty) and not error.seconds:  # a restart would spin
         return False
-    interrupted = isinstance(error, LeadershipLost | LockLost | RequestTimeout | OutcomeUnknown | Busy)
+    if isinstance(error, WrongVersion) and error.is_outdated:
+        return False
+    interrupted = isinstance(
+        error, LeadershipLost | LockLost | RequestTimeout | OutcomeUnknown | Busy | WrongVersion
+    )
     if interrupted:
         _log.warning("a job was interrupted: %s", error)
     return interrupted

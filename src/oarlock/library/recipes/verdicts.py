@@ -7,13 +7,16 @@ from typing import Any, Literal
 
 import msgspec
 
-from oarlock.errors import Reject, Retry
+from oarlock.errors import Reject, Retry, WrongVersion
 from oarlock.machine.evolution.compatibility import checksum
 
 _log = logging.getLogger("oarlock.library")
 
 _DOUBLINGS_MAX = 10
 """The retry delay doubles with each failed attempt, up to this many times."""
+_RESTART_SECONDS = 0.1
+_DEPLOYMENT_SECONDS = 1.0
+"""The least delay after `WrongVersion`, which comes without a wait, and for as long as a deployment takes."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -51,11 +54,25 @@ def judge(
     """
     if error is None:
         return Verdict("done", even_if_lost=not may_be_incomplete)
+    if is_wrong_version(error):
+        return Verdict("refund", max(delay or 0.0, _DEPLOYMENT_SECONDS))
     if isinstance(error, Reject) or (attempts is not None and attempt >= attempts):
         return Verdict("bury", error=error)
     if isinstance(error, Retry) and error.delay is not None:
         delay = error.delay
     return Verdict("retry", delay, error)
+
+
+def is_wrong_version(error: object) -> bool:
+    """Return whether an attempt has only failed because processes run different code."""
+    if isinstance(error, ExceptionGroup):  # from an `asyncio.TaskGroup` in the job
+        return all(map(is_wrong_version, error.exceptions))
+    return isinstance(error, WrongVersion)
+
+
+def restart_delay(error: Exception) -> float:
+    """Return the seconds after which the interrupted job of a leader or of a lock's holder starts again."""
+    return _DEPLOYMENT_SECONDS if is_wrong_version(error) else _RESTART_SECONDS
 
 
 def judge_unreadable(

@@ -94,7 +94,8 @@ class SchemaGuard:
             if any(each.label == label for each in mismatches(arguments, _without_fields(ours, label))):
                 raise WrongVersion(
                     f"this call of {call.name} could erase the field {field!r}, which this client has read "
-                    f"but its class {label} does not have: update the client"
+                    f"but its class {label} does not have: update the client",
+                    is_outdated=True,
                 )
         translations = self._member(member).calls
         if call.name not in translations:

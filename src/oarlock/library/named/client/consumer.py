@@ -58,7 +58,7 @@ from oarlock.library.named.state.job_messages import (
     check_sources,
 )
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.recipes.verdicts import judge, judge_unreadable, log_death
+from oarlock.library.recipes.verdicts import is_wrong_version, judge, judge_unreadable, log_death
 from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.library.requests import Requests
 from oarlock.machine.clock import SECONDS_MAX
@@ -457,7 +457,7 @@ class ConsumerCalls(Generic[V]):
         Args:
             delay: When the job is available again, behind the others. None: it regains its position now.
             error: Makes this a failed attempt, after the last of which the job becomes a dead letter. Without
-                an error, the attempt does not count.
+                an error, or with `WrongVersion`, the attempt does not count.
         """
         if (seconds := in_seconds(delay)) is not None:
             check_delay(seconds)
@@ -466,6 +466,9 @@ class ConsumerCalls(Generic[V]):
             return False
         if error is None:
             return await self._settle(Report(found.source.name, found.token, "refund", delay=seconds))
+        if is_wrong_version(error):
+            verdict = judge(error, found.attempt, self._attempts, seconds)
+            return await self._settle(report_of(found.source.name, found.token, found.id, verdict))
         return await self._fail(found, self._report(found, error_text(error), seconds))
 
     @Either

@@ -1,0 +1,111 @@
+"""`DeploymentWatch`: remembers that the members' code has changed, until they are known to have one state.
+
+A member's state is only overwritten without a majority if a deployment explains the difference. That
+knowledge has to outlast restarts, because a rollback or a crash may follow before the states are compared.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS
+from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.checksum_files import DIRECTORY
+from oarlock.library.consistency.checksum_messages import Deployed
+from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.in_thread import in_thread
+from oarlock.raft import NodeId
+
+_log = logging.getLogger("oarlock.library")
+
+_FILE = "DEPLOYMENT"
+
+
+class _Record(msgspec.Struct, frozen=True):
+    """The content of the file, which exists while a deployment is unsettled."""
+
+    code: int
+    """The `Code.whole` to which `deployed.since` refers."""
+    deployed: Deployed
+
+
+class DeploymentWatch:
+    """What one member knows about the latest deployment or rollback.
+
+    Attributes:
+        repairs: How often this member was outvoted and repaired since any member's code last changed.
+        attempts: How often it has tried to follow another member since then.
+    """
+
+    def __init__(self, machine: CheckedMachine, peers: PeerCode, data_dir: Path | None) -> None:
+        self._machine = machine
+        self._peers = peers
+        self._path = None if data_dir is None else data_dir / DIRECTORY / _FILE
+        self._stored: _Record | None = None
+        self._codes: Mapping[NodeId, int] = {}
+        self._began_at: int | None = None
+        """The applied index at which this member noticed the deployment; None once that is settled."""
+        self._may_differ = False
+        self._since = self._loaded_at = 0
+        self.repairs = self.attempts = 0
+
+    async def load(self) -> None:
+        """Continue from what the previous run knew. Call this once the log is replayed."""
+        self._since = self._loaded_at = self._machine.adapter.replaced_at
+        if self._machine.has_other_code:
+            self._began_at = 0
+        if self._path is not None:
+            with suppress(OSError, *DECODE_ERRORS):  # The other members know of the deployment, too.
+                self._stored = msgspec.json.decode(await in_thread(self._path.read_bytes), type=_Record)
+        if self._stored is not None:
+            self._began_at, self._may_differ = 0, self._stored.deployed.may_differ
+            if self._stored.code == self._machine.code.whole:
+                self._since = self._stored.deployed.since
+        await self.save()
+
+    def observe(self) -> Deployed:
+        """Take note of the members' code and of the commands that have run, and return the conclusion."""
+        adapter, before = self._machine.adapter, self._codes
+        self._codes = self._peers.codes()
+        if self._codes != before:
+            self.repairs = self.attempts = 0
+        has_changed = any(before.get(member, code) != code for member, code in self._codes.items())
+        if self._began_at is None and (has_changed or self._peers.is_mixed):
+            self._began_at = adapter.applied_index
+        if self._began_at is not None and (adapter.added or self._machine.executed_index > self._began_at):
+            self._may_differ = True
+        if adapter.replaced_at != self._loaded_at:
+            self._since = self._loaded_at = adapter.replaced_at
+        return Deployed(self._since, self._began_at is not None, self._may_differ)
+
+    def settle(self, index: int) -> None:
+        """Note that this member had the state of the others at an index, unless the deployment goes on."""
+        if self._began_at is not None and self._began_at <= index and not self._peers.is_mixed:
+            self._began_at, self._may_differ = None, False
+
+    async def save(self) -> None:
+        """Call `observe`, and store the conclusion if it has changed."""
+        deployed = self.observe()
+        record = _Record(self._machine.code.whole, deployed) if deployed.is_unsettled else None
+        if self._path is not None and record != self._stored:
+            self._stored = record
+            try:
+                await in_thread(_write, self._path, record)
+            except OSError as error:
+                _log.warning("cannot record the state of a deployment in %s: %s", self._path, error)
+
+
+def _write(path: Path, record: _Record | None) -> None:
+    if record is None:
+        path.unlink(missing_ok=True)
+        return
+    path.parent.mkdir(exist_ok=True)
+    temporary = path.with_suffix(".tmp")
+    temporary.touch(0o600)
+    temporary.write_bytes(msgspec.json.encode(record))
+    temporary.replace(path)

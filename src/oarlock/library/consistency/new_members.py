@@ -1,0 +1,38 @@
+"""Keeps a new member from replaying the log, because its code may give the old commands another effect.
+
+No checksum of the code shows every edit, so the leader sends every empty member a recent snapshot.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.raft import Index, Raft
+from oarlock.raft.progress import ProgressState
+
+_STABLE_PACKAGES = ("oarlock.batteries.", "oarlock.library.")
+"""The logged commands of these state machines have the same effect in every release."""
+
+
+def send_snapshots_to_new_members(raft: Raft, machine: CheckedMachine) -> None:
+    """Tell the core which entries an empty member must not execute."""
+    adapter = machine.adapter
+    machines = [adapter.backend.machine, *adapter.parts]
+    if not all(type(each).__module__.startswith(_STABLE_PACKAGES) for each in machines):
+        raft.snapshots.unrepeatable_index = partial(_unrepeatable_index, machine)
+        machine.is_snapshot_optional = partial(_could_send_log, raft)
+
+
+def _unrepeatable_index(machine: CheckedMachine) -> Index:
+    adapter = machine.adapter
+    # A snapshot that omits some state is certainly wrong, whereas a replay is only wrong after an edit.
+    if not adapter.snapshots_enabled or adapter.backend.stateless_peers or machine.omissions:
+        return 0
+    return max(adapter.replaced_at, machine.executed_index)
+
+
+def _could_send_log(raft: Raft) -> bool:
+    """Whether a follower waits for a snapshot, although this leader still has all entries."""
+    states = [each.state for each in raft.progress.values()]
+    return not raft.log.base_index and ProgressState.SNAPSHOT in states
