@@ -147,7 +147,8 @@ class CommandTable:
         names = (name,) if found is None else (name, found.name)
         if any(self.declared.is_retired(each, version) for each in names):
             raise WrongVersion(
-                f"{self.label}.{names[-1]} is retired, and the cluster is at version {version}"
+                f"{self.label}.{names[-1]} is retired, and the cluster is at version {version}",
+                is_outdated=True,
             )
 
     def admit(self, data: bytes, version: int) -> bytes:

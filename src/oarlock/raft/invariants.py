@@ -111,7 +111,7 @@ def _check_leader(raft: Raft) -> None:
         _broken(raft, "a leader transfers leadership to another member")
     for peer, each in progress.items():
         if each.state is ProgressState.SNAPSHOT and (
-            each.match_index >= raft.log.base_index
+            each.match_index >= max(raft.log.base_index, 1)
             or (each.inflight_messages and not each.snapshot_transfer.wants_entries)
         ):
             _broken(raft, f"{peer:x} needs a snapshot: it lacks compacted entries, and only buffers")

@@ -112,7 +112,7 @@ def flush(raft: Raft, leading: LeaderState) -> None:
     """Send each follower what it lacks: entries or a snapshot, a heartbeat, or the commit index."""
     log, policy = raft.log, leading.send_policy
     for peer, progress in leading.progress.items():
-        if progress.next_index <= log.base_index or progress.state is ProgressState.SNAPSHOT:
+        if progress.state is ProgressState.SNAPSHOT or snapshot_sources.is_needed(raft, progress.next_index):
             snapshot_sources.send(raft, peer, progress)
             continue
         if progress.next_index <= log.last_index or progress.round_sent < leading.round:
@@ -202,8 +202,9 @@ def _on_match(raft: Raft, peer: NodeId, progress: Progress, match_index: Index) 
     progress.release(match_index)
     advanced = progress.acknowledged(match_index)
     # The reply may be stale, so a follower only leaves state SNAPSHOT once its log reaches the leader's.
+    needs_snapshot = snapshot_sources.is_needed(raft, progress.match_index + 1)
     if progress.state is ProgressState.PROBE or (
-        progress.state is ProgressState.SNAPSHOT and progress.match_index >= raft.log.base_index
+        progress.state is ProgressState.SNAPSHOT and not needs_snapshot
     ):
         if progress.snapshot_transfer.offered is not None:
             leading_of(raft).permits.pop(peer, None)  # the message that returns it may be lost

@@ -171,7 +171,8 @@ def _refuse(subject: str, fields: Collection[str], retired: Collection[str]) -> 
     if lost := sorted(each for each in fields if each not in retired):
         raise WrongVersion(
             f"{subject} fields that this process's classes lack, so the write could erase them: run the "
-            f"newer code, or pass retired={lost} if they are obsolete"
+            f"newer code, or pass retired={lost} if they are obsolete",
+            is_outdated=True,
         )
 
 
