@@ -284,6 +284,12 @@ def test_pure_modules_never_iterate_over_a_set_expression(path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_only_two_modules_read_bytecode() -> None:
+    pattern = re.compile(r"^ *(import|from) (dis|opcode)\b|\.opname\b|\.co_code\b", re.MULTILINE)
+    readers = {path.name for path in SOURCE.rglob("*.py") if pattern.search(path.read_text())}
+    assert readers == {"uses.py", "code_identity.py"}
+
+
 def test_http2_uses_asyncio_in_one_file_only() -> None:
     users = {
         label(path) for path in modules() if any(name.startswith("asyncio") for _, name in imports(path))

@@ -109,6 +109,8 @@ def test_what_a_command_could_change_is_state_even_while_it_is_unchanged(name: s
         "prices = self.prices\nself.sold.append(str(prices[k] * len(prices)))",
         "self.sold.append(str(self.prices[k.lower()] * self.limit))",
         "self.sold += [each for each in self.prices]",
+        "self.sold.extend(each for each in self.prices)",
+        "self.sold.extend(each + k for each in self.prices)",
         "self.sold += sorted(self.prices)[: len(self.prices)]",
         "if self.products and self.products[k].cents > 1: raise ValueError",
     ],

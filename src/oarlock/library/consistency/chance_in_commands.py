@@ -6,11 +6,9 @@ Members notice that only when their results differ, which a single member never 
 
 from __future__ import annotations
 
-import dis
 import inspect
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
@@ -18,7 +16,7 @@ from oarlock.machine import MachineAdapter
 from oarlock.machine.snapshots.chance import is_source_name
 from oarlock.machine.snapshots.contents import Program, globals_of, package_of
 from oarlock.machine.snapshots.reach import Reach, default_factories
-from oarlock.machine.snapshots.uses import CONSTRUCTORS, codes_in, names_in, steps_of
+from oarlock.machine.snapshots.uses import called_as, classes_called_in, codes_in, names_in, paths_in
 from oarlock.machine.values.records import Record, Style, style_of
 
 
@@ -34,7 +32,7 @@ def chance_warnings(adapter: MachineAdapter) -> list[str]:
         return []
     by_name: defaultdict[str, list[FunctionType]] = defaultdict(list)
     for function in functions:
-        by_name[_called_as(function)].append(function)
+        by_name[called_as(function)].append(function)
     warnings: dict[str, str] = {}
     for name, command in commands.items():
         method = inspect.unwrap(getattr(command.method, "__func__", command.method))
@@ -49,11 +47,6 @@ def chance_warnings(adapter: MachineAdapter) -> list[str]:
     return list(warnings.values())
 
 
-def _called_as(function: FunctionType) -> str:
-    path = function.__qualname__.split(".")
-    return path[-2] if path[-1] in CONSTRUCTORS and len(path) > 1 else path[-1]
-
-
 def _called_by(method: FunctionType, by_name: dict[str, list[FunctionType]]) -> list[FunctionType]:
     """Return a method, and the functions that it names, directly or through others."""
     found = [method]
@@ -64,66 +57,21 @@ def _called_by(method: FunctionType, by_name: dict[str, list[FunctionType]]) -> 
 
 
 def _sources_in(function: FunctionType, program: Program) -> Iterator[str]:
-    for path, line in [*_paths_in(function), *_default_paths_in(function)]:
+    for path, line in [*paths_in(function, _path_of), *_default_paths_in(function)]:
         module = package_of(path)
         if is_source_name(path) and module != "oarlock" and not program.has(module):
             yield f"{path}() at {function.__code__.co_filename}:{line}"
 
 
-def _paths_in(function: FunctionType) -> Iterator[tuple[str, int | None]]:
-    """Yield the full names that a function uses, such as `datetime.datetime.now`, each with its line."""
-    variables = {}
-    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
-        with suppress(ValueError):  # It is not assigned yet.
-            variables[name] = _path_of(cell.cell_contents)
-    for code in codes_in(function.__code__):
-        path, module, line = "", "", None
-        for step in steps_of(code):
-            if path and step.opname in ("LOAD_ATTR", "LOAD_METHOD"):
-                path += f".{step.argval}"
-                continue
-            if step.opname in ("STORE_FAST", "STORE_DEREF"):
-                variables[step.argval] = path  # which is empty, except after an import or for an alias
-            elif path:
-                yield path, line
-            path, line = "", step.positions.lineno if step.positions else None
-            if step.opname == "LOAD_GLOBAL":
-                path = _path_of(function.__globals__.get(step.argval))
-            elif step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
-                path = variables.get(step.argval, "")
-            elif step.opname == "IMPORT_NAME":
-                path = module = step.argval
-            elif step.opname == "IMPORT_FROM":
-                path = f"{module}.{step.argval}"
-
-
 def _default_paths_in(function: FunctionType) -> Iterator[tuple[str, int | None]]:
-    """Yield the same for the default factories that surely run when the function builds a record."""
+    """Like `paths_in`, for the default factories that surely run when the function builds a record."""
     for code in codes_in(function.__code__):
         keywords = {name for each in code.co_consts if type(each) is tuple for name in each}
-        steps = steps_of(code)
-        for place, step in enumerate(steps):
-            cls = function.__globals__.get(step.argval) if step.opname == "LOAD_GLOBAL" else None
-            if not issubclass(type(cls), type) or (call := _call_of(steps[place:])) is None:
-                continue
-            for factory in _factories_used(cls, call.arg or 0, keywords):
-                inner = _paths_in(factory) if _path_of(factory).endswith("<lambda>") else ()
+        for cls, arguments, line in classes_called_in(code, function.__globals__):
+            for factory in _factories_used(cls, arguments, keywords):
+                inner = paths_in(factory, _path_of) if _path_of(factory).endswith("<lambda>") else ()
                 for path in [_path_of(factory), *(path for path, _ in inner)]:
-                    yield path, step.positions.lineno if step.positions else None
-
-
-def _call_of(steps: list[dis.Instruction]) -> dis.Instruction | None:
-    """Return the instruction that calls what the first one loads, without `*` or `**`."""
-
-    def start_of(step: dis.Instruction) -> tuple[int | None, int | None] | None:
-        return step.positions and (step.positions.lineno, step.positions.col_offset)
-
-    for step in steps[1:]:
-        if start_of(step) == start_of(steps[0]) and step.opname.startswith(
-            ("CALL", "LOAD_ATTR", "LOAD_METH")
-        ):
-            return step if step.opname in ("CALL", "CALL_KW") else None
-    return None
+                    yield path, line
 
 
 def _factories_used(cls: Any, arguments: int, keywords: set[str]) -> list[Any]:

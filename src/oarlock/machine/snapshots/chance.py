@@ -6,14 +6,13 @@ command changes it. In doubt, a value counts as drawn.
 
 from __future__ import annotations
 
-import dis
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from types import FunctionType
 from typing import Any
 
 from oarlock.machine.snapshots.contents import Program
 from oarlock.machine.snapshots.reach import Reach, default_factories
-from oarlock.machine.snapshots.uses import CONSTRUCTORS, codes_in, steps_of
+from oarlock.machine.snapshots.uses import CONSTRUCTORS, assignments_in, called_as, codes_in
 
 _MODULES = frozenset(["random", "secrets", "tempfile", "time"])
 _FUNCTIONS = frozenset(
@@ -70,29 +69,10 @@ def _drawn_by(function: FunctionType, drawn: set[str]) -> Iterator[str]:
     """Yield the name by which a function is called, if it draws, and the attributes that this affects."""
     if drawn.isdisjoint(_names_of(function)):
         return
-    path = function.__qualname__.split(".")
-    yield path[-2] if path[-1] in CONSTRUCTORS and len(path) > 1 else path[-1]
+    yield called_as(function)
     variables: set[str] = set()
-    for statement in _statements(steps_of(function.__code__)):
-        names = {name for step in statement for name in _names_in(step)}
+    for names, attributes in assignments_in(function.__code__):
         if names & (drawn | variables):
             # A statement such as `random.shuffle(self.deck)` changes what it only loads.
             variables |= names - {*function.__code__.co_varnames[:1]}
-            yield from (step.argval for step in statement if step.opname in ("LOAD_ATTR", "STORE_ATTR"))
-
-
-def _names_in(step: dis.Instruction) -> list[str]:
-    if hasattr(step.argval, "co_names"):  # a comprehension or a lambda
-        return [name for code in codes_in(step.argval) for name in code.co_names]
-    return [step.argval] if type(step.argval) is str and step.opname != "LOAD_CONST" else []
-
-
-def _statements(steps: Sequence[dis.Instruction]) -> Iterator[Sequence[dis.Instruction]]:
-    """Split instructions after each statement that assigns attributes."""
-    start = 0
-    for end, step in enumerate(steps, 1):
-        has_more_targets = any(each.opname == "STORE_ATTR" for each in steps[end + 1 : end + 2])
-        if step.opname == "STORE_ATTR" and not has_more_targets:
-            yield steps[start:end]
-            start = end
-    yield steps[start:]
+            yield from attributes

@@ -2,6 +2,9 @@
 
 Attributes go by name, whatever object they belong to. Only a few patterns count as harmless, so an
 instruction that a later Python adds makes an answer more cautious.
+
+Bytecode changes with each Python, so no other module knows an opcode. The exception is `code_identity`,
+whose checksums are stored.
 """
 
 from __future__ import annotations
@@ -10,10 +13,11 @@ import builtins
 import dis
 import enum
 from collections import Counter, OrderedDict, deque
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from itertools import pairwise
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType, TracebackType
 from typing import Any, NamedTuple
 
 from oarlock.machine.snapshots.contents import is_fixed, items_of
@@ -22,6 +26,7 @@ from oarlock.machine.values.graph import OBJECT, attributes, layout
 _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD")
 _LOADS = (*_ATTRIBUTE_LOADS, "LOAD_GLOBAL", "LOAD_DEREF")
 _ASSIGNMENTS = ("STORE_ATTR", "DELETE_ATTR")
+_CONSTANTS = ("LOAD_CONST", "LOAD_COMMON_CONSTANT", "LOAD_SMALL_INT")
 _FILLERS = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "KW_NAMES", "TO_BOOL")
 _CALLS = ("PRECALL", "CALL")
 _TESTS = (
@@ -66,7 +71,7 @@ class _Place(NamedTuple):
 
 
 @lru_cache(maxsize=4096)
-def steps_of(code: CodeType) -> list[dis.Instruction]:
+def _steps_of(code: CodeType) -> list[dis.Instruction]:
     """Return the instructions that have an effect."""
     steps = [each for each in dis.get_instructions(code) if each.opname not in _FILLERS]
     return [half for each in steps for half in _halves_of(each)]
@@ -94,7 +99,7 @@ def codes_in(code: CodeType) -> Iterator[CodeType]:
 def names_in(code: CodeType) -> set[str]:
     """Return the globals and attributes that a function names, also with a literal in `getattr`."""
     names = set(code.co_names) - {"getattr"}
-    for number, step in enumerate(steps := steps_of(code) if "getattr" in code.co_names else ()):
+    for number, step in enumerate(steps := _steps_of(code) if "getattr" in code.co_names else ()):
         if step.argval == "getattr":
             names.add(_literal_of(_Place(steps, number)) or "getattr")
     return names
@@ -102,7 +107,7 @@ def names_in(code: CodeType) -> set[str]:
 
 def loads_of(function: FunctionType, names: Container[str]) -> Iterator[Any]:
     """Yield the value of each global or attribute with one of these names, or None where it is unknown."""
-    steps = steps_of(function.__code__)
+    steps = _steps_of(function.__code__)
     for number, step in enumerate(steps):
         if step.opname in _LOADS and step.argval in names:
             yield _global_value(_Place(steps, number), function.__globals__)
@@ -110,10 +115,105 @@ def loads_of(function: FunctionType, names: Container[str]) -> Iterator[Any]:
 
 def attributes_of(code: CodeType, variable: str) -> set[str]:
     """Return the attributes that a function loads directly from a local or global variable."""
-    pairs = pairwise(steps_of(code))
-    return {
-        load.argval for owner, load in pairs if load.opname in _ATTRIBUTE_LOADS and owner.argval == variable
-    }
+    return set(_attributes(code, _ATTRIBUTE_LOADS, variable))
+
+
+def assigned_attributes_of(code: CodeType, variable: str) -> list[str]:
+    """Return the attributes of a variable that a function assigns or deletes."""
+    return _attributes(code, _ASSIGNMENTS, variable)
+
+
+def _attributes(code: CodeType, opnames: Container[str], variable: str) -> list[str]:
+    pairs = pairwise(_steps_of(code))
+    return [step.argval for owner, step in pairs if step.opname in opnames and owner.argval == variable]
+
+
+def stored_attributes(code: CodeType) -> list[str]:
+    """Return the attributes that a function assigns, on any object."""
+    return [step.argval for step in _steps_of(code) if step.opname == "STORE_ATTR"]
+
+
+def assignments_in(code: CodeType) -> Iterator[tuple[set[str], list[str]]]:
+    """Split a function after each assignment to attributes, and yield each piece's names and attributes."""
+    steps, start = _steps_of(code), 0
+    for end, step in enumerate(steps, 1):
+        has_more_targets = any(each.opname == "STORE_ATTR" for each in steps[end + 1 : end + 2])
+        if end == len(steps) or (step.opname == "STORE_ATTR" and not has_more_targets):
+            piece, start = steps[start:end], end
+            names = {name for each in piece for name in _names_of(each)}
+            yield names, [each.argval for each in piece if each.opname in ("LOAD_ATTR", "STORE_ATTR")]
+
+
+def _names_of(step: dis.Instruction) -> list[str]:
+    if isinstance(step.argval, CodeType):  # a comprehension or a lambda
+        return [name for code in codes_in(step.argval) for name in code.co_names]
+    return [step.argval] if type(step.argval) is str and step.opname not in _CONSTANTS else []
+
+
+def called_as(function: FunctionType) -> str:
+    """Return the name by which code calls a function. For a constructor, that is the name of its class."""
+    path = function.__qualname__.split(".")
+    return path[-2] if path[-1] in CONSTRUCTORS and len(path) > 1 else path[-1]
+
+
+def paths_in(function: FunctionType, path_of: Callable[[Any], str]) -> Iterator[tuple[str, int | None]]:
+    """Yield the full names that a function uses, such as `datetime.datetime.now`, each with its line.
+
+    Args:
+        path_of: Returns the full name of a variable's value, or "".
+    """
+    variables = {}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # It is not assigned yet.
+            variables[name] = path_of(cell.cell_contents)
+    for code in codes_in(function.__code__):
+        path, module, line = "", "", None
+        for step in _steps_of(code):
+            if path and step.opname in _ATTRIBUTE_LOADS:
+                path += f".{step.argval}"
+                continue
+            if step.opname in ("STORE_FAST", "STORE_DEREF"):
+                variables[step.argval] = path  # which is empty, except after an import or for an alias
+            elif path:
+                yield path, line
+            path, line = "", _line_of(step)
+            if step.opname == "LOAD_GLOBAL":
+                path = path_of(function.__globals__.get(step.argval))
+            elif step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
+                path = variables.get(step.argval, "")
+            elif step.opname == "IMPORT_NAME":
+                path = module = step.argval
+            elif step.opname == "IMPORT_FROM":
+                path = f"{module}.{step.argval}"
+
+
+def classes_called_in(code: CodeType, scope: dict[str, Any]) -> Iterator[tuple[Any, int, int | None]]:
+    """Yield each global class that a function calls, with the number of arguments and the line."""
+    for number, step in enumerate(steps := _steps_of(code)):
+        cls = scope.get(step.argval) if step.opname == "LOAD_GLOBAL" else None
+        if issubclass(type(cls), type) and (call := _call_of(steps[number:])) is not None:
+            yield cls, call.arg or 0, _line_of(step)
+
+
+def _call_of(steps: list[dis.Instruction]) -> dis.Instruction | None:
+    """Return the instruction that calls what the first one loads, without `*` or `**`."""
+
+    def start_of(step: dis.Instruction) -> tuple[int | None, int | None] | None:
+        return step.positions and (step.positions.lineno, step.positions.col_offset)
+
+    for step in steps[1:]:
+        if start_of(step) == start_of(steps[0]) and step.opname.startswith(("CALL", *_ATTRIBUTE_LOADS)):
+            return step if step.opname in ("CALL", "CALL_KW") else None
+    return None
+
+
+def _line_of(step: dis.Instruction) -> int | None:
+    return step.positions.lineno if step.positions else None
+
+
+def is_at_raise(entry: TracebackType) -> bool:
+    """Whether an entry of a traceback points at a `raise` statement."""
+    return dis.opname[entry.tb_frame.f_code.co_code[entry.tb_lasti]] == "RAISE_VARARGS"
 
 
 def _literal_of(function: _Place) -> str | None:
@@ -121,7 +221,7 @@ def _literal_of(function: _Place) -> str | None:
     place = function.moved(2)
     while place.step.opname == "LOAD_ATTR":
         place = place.moved(1)
-    is_text = place.step.opname == "LOAD_CONST" and type(place.step.argval) is str
+    is_text = place.step.opname in _CONSTANTS and type(place.step.argval) is str
     return place.step.argval if is_text and _consumer(place)[0].step.opname in _CALLS else None
 
 
@@ -147,7 +247,7 @@ class Uses:
         for function in functions:
             builds = function.__name__ in CONSTRUCTORS and function not in own_constructors
             for code in codes_in(function.__code__):
-                self._read(steps_of(code), builds, function.__globals__)
+                self._read(_steps_of(code), builds, function.__globals__)
 
     def _read(self, steps: Sequence[dis.Instruction], builds: bool, scope: dict[str, Any]) -> None:
         for number, step in enumerate(steps):
@@ -192,7 +292,7 @@ def _has_unique_operand(test: _Place, scope: dict[str, Any]) -> bool:
 
 
 def _is_unique(operand: _Place, scope: dict[str, Any]) -> bool:
-    if operand.step.opname == "LOAD_CONST" or operand.step.argval == "__class__":
+    if operand.step.opname in _CONSTANTS or operand.step.argval == "__class__":
         return True
     if operand.step.opname == "CALL":
         earlier = (_Place(operand.steps, number) for number in range(operand.number))
@@ -312,7 +412,19 @@ def _copies_items(source: _Place, place: _Place, above: int) -> bool:
         start = source.moved(-1) if source.step.opname == "LOAD_ATTR" else source
         is_plain, function = start.step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")), start.moved(-1).step
         return is_plain and function.opname == "LOAD_GLOBAL" and function.argval in _READING_FUNCTIONS
-    return step.opname in ("GET_ITER", "BINARY_SUBSCR", "BINARY_SLICE")
+    return step.opname in ("GET_ITER", "BINARY_SUBSCR", "BINARY_SLICE") or _feeds_comprehension(source)
+
+
+def _feeds_comprehension(source: _Place) -> bool:
+    """Whether a comprehension or a generator iterates over a result. Newer Pythons get its iterator later."""
+    following = source.moved(1).step
+    if following.opname == "LOAD_FAST_AND_CLEAR":
+        return True
+    start = source
+    while start.step.opname == "LOAD_ATTR":
+        start = start.moved(-1)
+    is_argument = following.opname == "CALL" and not following.arg
+    return is_argument and start.moved(-1).step.opname in ("MAKE_FUNCTION", "SET_FUNCTION_ATTRIBUTE")
 
 
 def _is_discarded(load: _Place) -> bool:
@@ -326,7 +438,9 @@ def _is_discarded(load: _Place) -> bool:
             continue
         if step.opname == "JUMP_FORWARD":  # over the other half of a conditional expression
             resume = step.argval
-        elif step.opname == "GET_ITER" and depth == 1:
+        elif depth == 1 and (
+            step.opname == "GET_ITER" or _feeds_comprehension(_Place(load.steps, number - 1))
+        ):
             return False
         if (depth := depth + _effect(step)) <= 0:
             if step.opname in ("STORE_ATTR", "STORE_SUBSCR"):  # it is the target, and not the value
