@@ -152,6 +152,38 @@ def test_constants_and_outlets_do_not(monkeypatch: pytest.MonkeyPatch, definitio
     run(monkeypatch, definitions, body).capture().close()
 
 
+DATABASE = "import sqlite3\nbox = sqlite3.connect(':memory:')\nbox.execute('create table t (n)')"
+
+
+@pytest.mark.parametrize(
+    ("definitions", "write", "read"),
+    [
+        (
+            DATABASE,
+            "box.execute('insert into t values (1)')",
+            "len(box.execute('select * from t').fetchall())",
+        ),
+        ("box = collections.UserList()", "box.append(1)", "sum(each for each in box)"),
+        ("box = queue.Queue()\ndef size(): return box.qsize()", "box.put(1)", "size()"),
+    ],
+)
+def test_a_global_that_commands_change_and_only_queries_read_gets_a_warning(
+    monkeypatch: pytest.MonkeyPatch, definitions: str, write: str, read: str
+) -> None:
+    def warnings(result: str, options: str = "") -> list[str]:
+        queries = f"\nclass Queries:\n @oarlock.query\n def count(self) -> int: return {result}"
+        adapter = run(monkeypatch, definitions + queries, write, options=f", Queries{options}")
+        adapter.capture().close()
+        if definitions == DATABASE:
+            sys.modules["hall"].box.close()
+        return [*adapter.backend.surprises.values()]
+
+    [warning] = warnings(read)
+    assert warning.startswith("commands change box and queries read it")
+    assert not warnings(read, ", caches=['box']")
+    assert not warnings("len(self.seats)")
+
+
 def test_a_library_is_recognized_in_the_directory_of_the_application(tmp_path, monkeypatch) -> None:
     (tmp_path / "meter-1.0.dist-info").mkdir()
     (tmp_path / "meter-1.0.dist-info/RECORD").write_text("meter/core.py,sha256=abc,12\n")

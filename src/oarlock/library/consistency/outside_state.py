@@ -32,6 +32,7 @@ from oarlock.machine.snapshots.contents import (
 )
 from oarlock.machine.snapshots.derived import DerivedPair
 from oarlock.machine.snapshots.reach import Reach
+from oarlock.machine.snapshots.settings import methods_of
 from oarlock.machine.snapshots.uses import Uses
 from oarlock.machine.values.graph import OBJECT, Checksums, caches_of, layout
 
@@ -84,7 +85,39 @@ class OutsideState:
         """A reference to these objects would keep the state that a snapshot has replaced."""
         methods = [*(each.method for each in commands), *(each for _, each in adapter.commands.upgrades)]
         self._roots = [*methods, *classes, *Reach(self._program, helpers.values()).code()]
-        self._initial = self._describe(self._reach())
+        self._initial = self._describe(reach := self._reach())
+        with suppress(Exception):  # This is only advice, which must not end the snapshots.
+            self._warn_of_queried_outlets(reach, self._initial)
+
+    def _warn_of_queried_outlets(self, reach: Reach, fingerprints: dict[str, set[object]]) -> None:
+        """Warn if queries read what commands only write to. `check` allows that, since it may be a mirror."""
+        adapter, uses = self._adapter, reach.uses()
+        outlets = [
+            (name, value)
+            for name, value in reach.data
+            if name in fingerprints and not uses.consults(name) and self._hides_changes(value)
+        ]
+        if not outlets:
+            return
+        machines = (adapter.backend.machine, *adapter.parts)
+        queries = Reach(self._program, [root for each in machines for root in methods_of(each, ["query"])])
+        for name, value in outlets:
+            if any(each is value and queries.uses().consults(alias) for alias, each in queries.data):
+                adapter.backend.surprises[f"global {name}"] = (
+                    f"commands change {name} and queries read it, but it is not an attribute of "
+                    f"{adapter.commands.label}, so snapshots omit it, and a restarted or new member may lack "
+                    "its contents. If it is state, keep the data in an annotated attribute. "
+                    f"{self._as_cache(name)}"
+                )
+
+    def _hides_changes(self, value: Any) -> bool:
+        """Whether a value is or holds a connection, or a container that `_fingerprint` does not compare."""
+        if self._is_foreign(value) and (is_collection(value) or _is_hash(value)):
+            return True
+        held = islice(walk([value], self._inside), _VALUES_MAX)
+        return any(
+            _is_stream(each) or (self._is_foreign(each) and hasattr(type(each), "close")) for each in held
+        )
 
     def _reach(self) -> Reach:
         """Follow the commands. An attribute that has grown large only adds the code that it had at first."""
@@ -181,7 +214,7 @@ class OutsideState:
             uses.consults(name) or _is_iterator(value)
         ):
             return object()
-        if layout(type(value)).kind is OBJECT and not self._program.has(type(value).__module__):
+        if self._is_foreign(value):
             if _is_hash(value) and uses.consults(name):
                 return _digest(value)
             is_random = "random" in str(type(value).__module__).split(".")
@@ -191,8 +224,10 @@ class OutsideState:
 
     def _inside(self, value: Any) -> list[Any]:
         """Return what a value holds, unless it is a state machine or a library's object."""
-        is_foreign = layout(type(value)).kind is OBJECT and not self._program.has(type(value).__module__)
-        return [] if is_foreign else outside_machines(value)
+        return [] if self._is_foreign(value) else outside_machines(value)
+
+    def _is_foreign(self, value: Any) -> bool:
+        return layout(type(value)).kind is OBJECT and not self._program.has(type(value).__module__)
 
     def _sentinel_problem(self, reach: Reach) -> str:
         machine, pair = self._adapter.backend.machine, self._pair
