@@ -37,7 +37,7 @@ ARCHIVE = "archive"
 _NAME = re.compile(r"([0-9a-f]{16})-(\d+)-(\d+)-([0-9a-f]+)-(\w+\.(?:log|snap|sums))")
 _SNAPSHOTS_PER_DURATION = 4
 _SNAPSHOTS_PER_BUDGET = 8
-"""Under load, the budget limits the archive, whose reach then shrinks in steps of this part."""
+"""Under load, the budget or the disk limits the archive, whose reach then shrinks in steps of this part."""
 _FILES_MAX = 10_000
 """Each start adds files, however small they are, and each look at the archive lists all of them."""
 _NO_ROOM = "the disk or archive_bytes leaves too little room, so the archive cannot go back as far as usual"
@@ -160,13 +160,19 @@ class Archive:
         if self._wanted is not None and snapshot.last_index >= self._wanted:
             self._wanted = None
             return True
-        since = 0
-        for each in reversed(archived_files(self._files, self._data_dir)):
+        found, since = archived_files(self._files, self._data_dir), 0
+        limit = self._limit(found, snapshot.size)
+        for each in reversed(found):
             if each.is_snapshot:
                 is_old = abs(snapshot.date - each.date) >= self._seconds / _SNAPSHOTS_PER_DURATION
-                return is_old or since >= max(self._bytes_max / _SNAPSHOTS_PER_BUDGET, snapshot.size)
+                return is_old or since >= max(limit / _SNAPSHOTS_PER_BUDGET, snapshot.size)
             since += each.size
         return True
+
+    def _limit(self, found: list[ArchivedFile], freed: int) -> int:
+        """Return how many bytes the archive may take, once other files have shrunk by `freed` bytes."""
+        room = self._files.space(self._data_dir).free + sum(each.size for each in found) + freed
+        return max(min(self._bytes_max, room // 2), 0)
 
     def trim(self, needed: int = 0) -> None:
         """Delete what exceeds the budget, and make way for a file of `needed` bytes. Blocks."""
@@ -188,8 +194,8 @@ class Archive:
         """Delete files, and return whether there is room for a new one, which is on the disk already."""
         found = archived_files(self._files, self._data_dir)
         more = 0 if new is None else new.size
-        room = self._files.space(self._data_dir).free + sum(each.size for each in found) + more - needed
-        limit = max(min(self._bytes_max, room // 2), 0)
+        limit = self._limit(found, more - needed)
+        is_disk_small = limit < self._bytes_max
         if not (fits := more <= limit):
             self._warn(_NO_ROOM)
             more = 0
@@ -203,7 +209,7 @@ class Archive:
                 continue
             if is_wanted:
                 limit = 0  # Older files are of little use without this one.
-                if room // 2 < self._bytes_max:
+                if is_disk_small:
                     self._warn(_NO_ROOM)
             with suppress(FileNotFoundError):
                 self._files.remove(self._directory / each.name)
