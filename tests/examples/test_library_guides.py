@@ -100,7 +100,7 @@ async def test_the_inventory_runs_and_refuses_to_take_too_much(reader: Reader, c
 
 
 async def test_reads_watches_and_changes_show_the_stock(reader: Reader, capsys: Any) -> None:
-    program, react, follow = examples("guide/library/read-and-watch")
+    program, react, follow, _ = examples("guide/library/read-and-watch")
     await reader.run(program.replace("asyncio.run(main())", "await main()"))
     assert capsys.readouterr().out == "2\n2\n2\nleft: 2\nleft: 1\nleft: 0\n"
     inventory, shown = reader.names["Inventory"], []
@@ -116,6 +116,27 @@ async def test_reads_watches_and_changes_show_the_stock(reader: Reader, capsys: 
         await replica.submit(inventory.take, "oar", 1)
         await until(lambda: "oar 3\n" in capsys.readouterr().out)
         following.cancel()
+
+
+@pytest.mark.slow
+async def test_the_exporter_misses_nothing_across_a_failure_and_a_restart(reader: Reader) -> None:
+    saved, outages = dict[int, str](), [ConnectionError()]
+
+    async def save_sale(number: int, item: str) -> None:
+        if outages:
+            raise outages.pop()
+        saved[number] = item
+
+    await reader.run(examples("guide/library/read-and-watch")[-1], save_sale=save_sale)
+    till, sales = reader.names["Till"], {number: f"oar {number}" for number in range(1, 21)}
+    async with reader.member(till()) as replica:
+        for item in sales.values():
+            await replica.submit(till.sell, item)
+    async with reader.member(till()) as replica:
+        exporting = asyncio.create_task(reader.names["export"](replica))
+        await until(lambda: saved == sales)
+        exporting.cancel()
+        await asyncio.wait([exporting])
 
 
 async def test_the_leader_runs_its_function_and_is_announced(reader: Reader, capsys: Any) -> None:

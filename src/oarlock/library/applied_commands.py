@@ -44,7 +44,7 @@ class AppliedCommand(msgspec.Struct, frozen=True):
 
 
 class Gap(msgspec.Struct, frozen=True):
-    """Tells a listener that it may have missed commands, so that it has to read the state again."""
+    """Tells a listener that it may have missed changes, so that it has to read the state again."""
 
     index: int
     """The index after which the listener continues."""
@@ -108,6 +108,8 @@ class AppliedCommands:
             if len(batch.records) >= _BACKLOG:
                 await asyncio.sleep(0)
         record = self._fetched.popleft()
+        if record.failure:
+            return Gap(record.index, record.failure)
         try:
             return self._decode(record)
         except Exception as error:  # A model's validator can raise anything.

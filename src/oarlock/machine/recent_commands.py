@@ -22,7 +22,7 @@ _BATCH_COMMANDS, _BATCH_BYTES = 256, 1 << 18
 
 
 class CommandRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A command that has succeeded, with all that is needed to decode its arguments as they were."""
+    """A command that has run, with all that is needed to decode its arguments as they were."""
 
     index: int
     call: bytes
@@ -31,10 +31,17 @@ class CommandRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     time: int
     version: int
     level: int
+    failure: str = ""
+    """For a command that may be half done: the reason of the `Gap` that takes its place."""
+
+    @classmethod
+    def of_failure(cls, index: int, call: bytes, why: str) -> CommandRecord:
+        # compat-client: 0.6, whose workers decode the call, and announce a gap because it has no result
+        return cls(index, bytes(call), b"", time=0, version=0, level=0, failure=why)
 
     @property
     def size(self) -> int:
-        return len(self.call) + len(self.result) + _OVERHEAD_BYTES
+        return len(self.call) + len(self.result) + len(self.failure) + _OVERHEAD_BYTES
 
 
 class RecentCommands:

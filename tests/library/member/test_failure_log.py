@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from packaging.version import Version
 
 import oarlock
 from oarlock.batteries import Dict
@@ -45,6 +46,8 @@ class Bank(oarlock.StateMachine):
                 assert text
             case "standard library":
                 uuid.UUID(text)
+            case "installed library":
+                Version(text)
             case "attribute":
                 getattr(self, text)
             case "raise":
@@ -95,9 +98,22 @@ async def test_only_the_exceptions_that_a_program_has_not_raised_itself_are_logg
 ) -> None:
     for how in ("raise", "helper", "translated"):
         assert not await errors_of(bank.submit(Bank.fail, how), caplog), how
-    for how in ("full", "assert", "standard library", "attribute"):
+    for how in ("full", "assert", "standard library", "installed library", "attribute"):
         assert await errors_of(bank.submit(Bank.fail, how), caplog), how
     assert not await errors_of(bank.part(bank.machine.receipts).submit(Dict.set, "three", 3), caplog)
+
+
+async def test_a_listener_gets_a_gap_for_each_bug_and_none_for_a_refusal(bank: oarlock.Replica[Bank]) -> None:
+    events = bank.commands()
+    for call in [(Bank.transfer, "ann", "bbo"), (Bank.fail, "raise"), (Bank.transfer, "ann", "bbo")]:
+        with pytest.raises(oarlock.CommandFailed):
+            await bank.submit(*call)
+    for _ in range(3):
+        await bank.submit(Bank.transfer, "ann", "ann")
+    first, second, success = [await anext(events) for _ in range(3)]
+    assert [*map(type, (first, second, success))] == [oarlock.Gap, oarlock.Gap, oarlock.AppliedCommand]
+    assert "transfer failed with KeyError" in first.reason
+    assert await anext(bank.commands(after=first.index)) == second
 
 
 async def test_repetitions_are_counted_instead_of_logged(

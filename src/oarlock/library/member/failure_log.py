@@ -1,4 +1,4 @@
-"""`FailureLog`: logs the exceptions of commands that look like bugs, because commands are not undone.
+"""`FailureLog`: reports the exceptions of commands that look like bugs, because commands are not undone.
 
 A program refuses a command with a `raise` statement, and knows what it has changed by then. Any other
 exception has struck at a place that the program has not chosen.
@@ -7,17 +7,20 @@ exception has struck at a place that the program has not chosen.
 from __future__ import annotations
 
 import asyncio
-import dis
 import logging
-import sys
 from collections import Counter
 from collections.abc import Callable
 from contextvars import copy_context
-from functools import partial
+from functools import cache, partial
 from types import CodeType, TracebackType
+from typing import cast
 
 from oarlock.errors import CommandFailed
 from oarlock.host.escaping import one_line
+from oarlock.machine import Command, MachineAdapter
+from oarlock.machine.recent_commands import CommandRecord
+from oarlock.machine.snapshots.contents import Program, is_known_library
+from oarlock.machine.snapshots.uses import is_at_raise
 
 _log = logging.getLogger("oarlock.library")
 
@@ -25,20 +28,22 @@ QUIET_SECONDS = 60.0
 """How long further failures of a command in the same line are only counted."""
 _TEXT_MAX = 500
 """An exception's message may quote an argument of any size."""
-_RAISE = dis.opmap["RAISE_VARARGS"]
 
 _Place = tuple[str, CodeType, int]
 """A command's name, and a line of the program. So the program's size bounds the number of places."""
 
 
 class FailureLog:
-    """Logs the unexpected exceptions of one member's commands.
+    """Logs the unexpected exceptions of one member's commands, and gives its listeners a `Gap` for each.
 
     Args:
         replayed: Returns the index up to which the member has applied the commands before, and logged them.
     """
 
-    def __init__(self, replayed: Callable[[], int]) -> None:
+    def __init__(self, machine: MachineAdapter, replayed: Callable[[], int]) -> None:
+        self._machine = machine
+        classes = [base for each in (machine.backend.machine, *machine.parts) for base in type(each).__mro__]
+        self._is_of_program = cache(Program(classes).has)
         self._replayed = replayed
         self._loop = asyncio.get_running_loop()
         self._context = copy_context()
@@ -46,9 +51,28 @@ class FailureLog:
         self._omitted: Counter[_Place] = Counter()
 
     def note(self, name: str, index: int, error: BaseException) -> None:
-        """Log an exception that a command has just raised, unless it is a refusal or a repetition."""
-        if index <= self._replayed() or (line := _unexpected_line(error)) is None:
+        """Report an exception that a command has just raised, unless it is a refusal."""
+        if (line := self._unexpected_line(error)) is None:
             return
+        if (recent := self._machine.recent) is not None:
+            why = f"the command {name} failed with {type(error).__name__}, and may have changed the state"
+            call = cast(Command, self._machine.running).data
+            recent.add(CommandRecord.of_failure(self._machine.extensions.epoch.number + index, call, why))
+        if index > self._replayed():
+            self._log_or_count(name, index, error, line)
+
+    def _unexpected_line(self, error: BaseException) -> TracebackType | None:
+        """Return the program's last line in an exception's traceback, unless it has meant to raise it."""
+        frames = _frames(error)
+        own = [each for each in frames if self._is_of_program(_module_of(each))]
+        if not own:
+            # A library's decorator may raise after the method has run. A battery's own command has no such
+            # line, and changes nothing if it fails.
+            return next((each for each in frames if not is_known_library(_module_of(each))), None)
+        is_refusal = own[-1] is frames[-1] and is_at_raise(own[-1])
+        return None if is_refusal and not isinstance(error, AssertionError | NotImplementedError) else own[-1]
+
+    def _log_or_count(self, name: str, index: int, error: BaseException, line: TracebackType) -> None:
         place, now = (name, line.tb_frame.f_code, line.tb_lineno), self._loop.time()
         if now < self._quiet_until.get(place, now):
             self._omitted[place] += 1
@@ -72,18 +96,6 @@ def _write(name: str, index: int, error: CommandFailed, omitted: int) -> None:
     )
 
 
-def _unexpected_line(error: BaseException) -> TracebackType | None:
-    """Return the program's last line in the traceback of an exception, unless it has meant to raise it.
-
-    A battery's own command has no such line, and changes nothing if it fails.
-    """
-    frames = _frames(error)
-    last = next(filter(_is_of_program, reversed(frames)), None)
-    if last is None or last is not frames[-1] or isinstance(error, AssertionError | NotImplementedError):
-        return last
-    return None if last.tb_frame.f_code.co_code[last.tb_lasti] == _RAISE else last
-
-
 def _frames(error: BaseException) -> list[TracebackType]:
     """Return the entries of an exception's traceback, of which the first is the dispatcher's."""
     frames, frame = [], error.__traceback__
@@ -93,6 +105,5 @@ def _frames(error: BaseException) -> list[TracebackType]:
     return frames
 
 
-def _is_of_program(frame: TracebackType) -> bool:
-    package = str(frame.tb_frame.f_globals.get("__name__")).partition(".")[0]
-    return package != "oarlock" and package not in sys.stdlib_module_names
+def _module_of(frame: TracebackType) -> str:
+    return str(frame.tb_frame.f_globals.get("__name__"))
