@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
@@ -17,6 +18,7 @@ from oarlock.batteries import Counter, Dict, List, Locks, Parts, Queue, Set
 from oarlock.errors import UsageError
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import Command, MachineAdapter, at, encode_call, name_of_part, run_query
+from oarlock.machine.built_in.extensions import encode_enable
 from tests.batteries.restoring import restored
 from tests.machine.snapshots.test_snapshot import apply as apply_calls
 from tests.machine.snapshots.test_snapshot import copied
@@ -291,14 +293,17 @@ def test_a_command_that_calls_the_constructor_replaces_what_that_assigns() -> No
     assert "inventory.add" in MachineAdapter(InPlace()).commands.by_name
 
 
+class Renewing(AnnotatedStore):
+    """Replaces a part in a way that its bytecode does not show."""
+
+    @oarlock.command
+    def renew(self, name: str) -> None:
+        setattr(self, name, getattr(AnnotatedStore(), name))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("in_session", [False, True])
 async def test_the_commands_of_a_replaced_part_are_refused(in_session: bool) -> None:
-    class Renewing(AnnotatedStore):
-        @oarlock.command
-        def renew(self, name: str) -> None:
-            setattr(self, name, getattr(AnnotatedStore(), name))
-
     place = {"name": "a", "data_dir": None, "initial_cluster": {"a": unused_url()}}
     async with oarlock.Replica(store := Renewing(), **place, request_timeout=PATIENCE) as replica:
         caller = await replica.session() if in_session else replica
@@ -308,6 +313,35 @@ async def test_the_commands_of_a_replaced_part_are_refused(in_session: bool) -> 
             await caller.submit(Renewing.renew, name)
             with pytest.raises(UsageError, match=f"has replaced the part {name}"):
                 await part.submit(*call)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("in_session", [False, True])
+async def test_a_command_in_flight_for_a_replaced_part_is_not_acknowledged(in_session: bool) -> None:
+    place = {"name": "a", "data_dir": None, "initial_cluster": {"a": unused_url()}}
+    async with oarlock.Replica(store := Renewing(), **place, request_timeout=PATIENCE) as replica:
+        caller, original = await replica.session() if in_session else replica, store.prices
+        await caller.submit(original.set, "oar", 1)
+        with pytest.raises(UsageError, match="ran, but a method has replaced the part prices"):
+            await asyncio.gather(caller.submit(store.renew, "prices"), caller.submit(original.set, "oar", 2))
+    assert (original.copy(), store.prices.copy()) == ({"oar": 2}, {})  # as on a member of 0.6
+
+
+def test_from_level_4_such_a_command_changes_the_new_part_as_on_a_restarted_member() -> None:
+    def apply(adapter: MachineAdapter, data: bytes) -> Any:
+        index = adapter.applied_index + 1
+        return adapter.apply([Command(index, 1, data, True)], index)[0]
+
+    running, restarted = started(Renewing()), started(Renewing())
+    apply(running, encode_enable(4))
+    apply(running, msgspec.msgpack.encode(("renew", ["prices"])))
+    copied(running, restarted)
+    set_price = msgspec.msgpack.encode(("prices.set", ["oar", 2]))
+    for each in (running, restarted):
+        assert apply(each, set_price) is None
+        assert each.machine.prices.copy() == {"oar": 2}
+    running.machine.prices = None
+    assert "was not run" in str(apply(running, set_price))
 
 
 def test_a_battery_that_a_hook_rebuilds_keeps_its_commands() -> None:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import dis
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache
-from itertools import pairwise
-from types import FunctionType, MethodType
-from typing import Any
+from types import CodeType, FunctionType, MethodType
+from typing import Any, cast
 
 from oarlock.errors import UsageError
 from oarlock.machine.declare import StateMachine, check_method, kind_of
@@ -22,6 +20,7 @@ from oarlock.machine.versions import declared_by
 
 _CONSTRUCTORS = ("__init__", "__post_init__", "__setstate__", "restore")
 """The methods that build a state, and so may assign its parts."""
+_KEEP_THE_PART = "let that method change the part itself, as with `clear`"
 
 
 class Parts(StateMachine):
@@ -104,15 +103,18 @@ def annotated_parts(machine: object) -> dict[str, Any]:
 
 @lru_cache(maxsize=4096)
 def _replaced_attributes(cls: Any) -> Mapping[str, str]:
+    # A client starts sooner without the analysis.
+    from oarlock.machine.snapshots.uses import assigned_attributes_of, attributes_of
+
     found: dict[str, str] = {}
     for name in dir(cls):
         method = original_function(inspect.getattr_static(cls, name, None))
         if type(method) is FunctionType and name not in _CONSTRUCTORS:
             functions = [method]
-            if "__init__" in _attributes_of_self(method, "LOAD_METHOD", "LOAD_ATTR"):
+            if "__init__" in _attributes_of_self(method, attributes_of):
                 functions += [vars(base).get("__init__", method) for base in cls.__mro__]
             for each in functions:
-                found |= dict.fromkeys(_attributes_of_self(each, "STORE_ATTR", "DELETE_ATTR"), name)
+                found |= dict.fromkeys(_attributes_of_self(each, assigned_attributes_of), name)
     return found
 
 
@@ -120,17 +122,9 @@ replaced_attributes: Callable[[Any], Mapping[str, str]] = _replaced_attributes
 """Returns the attributes that a class visibly assigns after its construction, each with such a method."""
 
 
-def _attributes_of_self(method: Any, *instructions: str) -> Iterator[str]:
-    """Yield the attributes of `self` on which a method runs one of these bytecode instructions."""
-    method = inspect.unwrap(method)
-    if (code := getattr(method, "__code__", None)) is None or not code.co_argcount:
-        return
-    steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
-    for before, step in pairwise(steps):
-        # Since Python 3.13, one instruction may load two variables.
-        owner = before.argval[-1] if type(before.argval) is tuple and before.argval else before.argval
-        if step.opname in instructions and owner == code.co_varnames[0]:
-            yield step.argval
+def _attributes_of_self(method: Any, find: Callable[[CodeType, str], Iterable[str]]) -> Iterable[str]:
+    code = getattr(inspect.unwrap(method), "__code__", None)
+    return find(code, code.co_varnames[0]) if code is not None and code.co_argcount else ()
 
 
 def parts_of(machine: object) -> dict[str, Any]:
@@ -171,6 +165,7 @@ class OriginalParts:
     """Remembers the parts to which the commands of a state machine are bound."""
 
     def __init__(self, machine: object) -> None:
+        self._machine = machine
         self._places = [
             (f"{prefix}{name}.", owner, current_name(type(owner), name), part)
             for prefix, owner in by_prefix(machine).items()
@@ -181,14 +176,37 @@ class OriginalParts:
         """Return the prefixes of the parts whose attributes now hold other objects."""
         return [prefix for prefix, owner, name, part in self._places if vars(owner).get(name) is not part]
 
+    def replaced_part_of(self, command: str) -> str:
+        """Return the path of the replaced part to which a command belongs, or ""."""
+        for prefix, owner, name, part in self._places if "." in command else ():
+            if vars(owner).get(name) is not part and command.startswith(prefix):
+                return prefix[:-1]
+        return ""
+
     def check(self, command: str) -> None:
         """Raise `UsageError` if a command would change a part that no longer belongs to the state."""
-        for prefix in self.replaced():
-            if command.startswith(prefix):
-                raise UsageError(
-                    f"{command} was not run, because a method has replaced the part {prefix[:-1]}, so its "
-                    "changes would be lost: let that method change the part itself, as with `clear`"
-                )
+        if path := self.replaced_part_of(command):
+            raise UsageError(
+                f"{command} was not run, because a method has replaced the part {path}, so its changes would "
+                f"be lost: {_KEEP_THE_PART}"
+            )
+
+    def check_applied(self, command: str) -> None:
+        """Like `check`, for a command that was already in the log, and has run on the original part."""
+        if path := self.replaced_part_of(command):
+            raise UsageError(
+                f"{command} ran, but a method has replaced the part {path}, and the new one may lack its "
+                f"changes: {_KEEP_THE_PART}"
+            )
+
+    def current_method(self, command: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        """Bind a command's method to the object that its part's attribute holds now. Raises `UsageError`."""
+        if not self.replaced_part_of(command):
+            return method
+        bound, part = cast(MethodType, method), parts_by_path(self._machine).get(command.rpartition(".")[0])
+        if type(part) is not type(bound.__self__):
+            self.check(command)
+        return MethodType(bound.__func__, part)
 
 
 def name_of_part(machine: object, part: StateMachine) -> str:
