@@ -168,16 +168,14 @@ def _snapshot(data_dir: Path, timeout: float) -> None:
 @click.argument("data_dir", nargs=-1, type=_EXISTING, metavar="[DATA_DIR]")
 @click.argument("file", type=FILE)
 @click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
-@click.option(
-    "--until", type=click.IntRange(1), metavar="INDEX", help="Write the state at this earlier index."
-)
+@click.option("--until", metavar="POINT", help="Write the state at this earlier index, marker or time.")
 @click.option("--machine", metavar="MODULE:CLASS", help="For --until: the member's class, if it is your own.")
 @_timeout
 def _backup(
     data_dir: tuple[Path, ...],
     file: Path,
     config: Path | None,
-    until: int | None,
+    until: str | None,
     machine: str | None,
     timeout: float,
 ) -> None:
@@ -202,7 +200,8 @@ def _backup(
     if until is not None:
         from oarlock.cli.replica.past import MemberPast
 
-        MemberPast(data_dir[0], machine).back_up(file, index := until)
+        past = MemberPast(data_dir[0], machine)
+        past.back_up(file, index := past.index_of(until))
     elif data_dir:
         index = _copy_backup(data_dir[0], file, timeout)
     else:

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import json
+import math
+import re
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
+from datetime import datetime
+from difflib import get_close_matches
 from fnmatch import fnmatchcase
 from functools import cache
 from itertools import groupby, islice, takewhile
@@ -21,6 +25,7 @@ from oarlock.errors import DECODE_ERRORS, CommandFailed, IncompatibleCode, Stora
 from oarlock.library.backups import write_backup
 from oarlock.library.consistency.logged_calls import call_in, describe, format_call, name_of
 from oarlock.library.consistency.past import Past, command_of
+from oarlock.library.consistency.points import boundary_at, describe_doubt, index_of, parse_point
 from oarlock.library.named.client.json_values import to_json
 from oarlock.library.named.state.steps import LoggedStep
 from oarlock.library.named.state.structures import Structures
@@ -37,6 +42,8 @@ from oarlock.runtime.status import moment
 
 _NO_DATE = "(time not recorded)".ljust(len(moment(0)))
 _WIDTH = 110
+_CLASS_PREFIX = re.compile(r"^([\w.]+[.:])?_?[A-Z]\w*\.")
+"""The class in `Shop.tick` or `shop:Shop.tick`, which the log does not name."""
 
 
 class Selection(msgspec.Struct, frozen=True):
@@ -51,8 +58,13 @@ class Selection(msgspec.Struct, frozen=True):
 
     def includes(self, name: str) -> bool:
         if self.patterns:
-            return any(fnmatchcase(name, each) or fnmatchcase(name, f"*.{each}") for each in self.patterns)
+            return any(_matches(name, each) for each in self.patterns)
         return self.has_bookkeeping or not (name in MANAGEMENT or name.startswith(BUILT_IN))
+
+
+def _matches(name: str, pattern: str) -> bool:
+    forms = (pattern, _CLASS_PREFIX.sub("", pattern))
+    return any(fnmatchcase(name, each) or fnmatchcase(name, f"*.{each}") for each in forms)
 
 
 class MemberPast:
@@ -63,12 +75,12 @@ class MemberPast:
     """
 
     def __init__(self, data_dir: Path, machine: str | None) -> None:
+        # The import comes first, because a running member replaces its files meanwhile.
+        self._create: Callable[[], StateMachine] | None = load_machine(machine) if machine else None
         self._past = past = Past(data_dir)
-        self._create: Callable[[], StateMachine] | None = None
-        if machine:
-            self._create = load_machine(machine)
-        elif (
-            past.recorded.code is not None
+        if (
+            not machine
+            and past.recorded.code is not None
             and {"dict_set", "transaction"} <= past.recorded.code.commands.keys()
         ):
             self._create = Structures
@@ -83,6 +95,55 @@ class MemberPast:
         """Return whether the log has commands, and does not belong to a server."""
         commands = (each for each in self._past.entries() if each.kind is COMMAND)
         return any(call_in(each.data[TAG_BYTES:]) for each in islice(commands, 1))
+
+    def index_of(self, text: str) -> int:
+        """Return the log index that an option stands for, and show it if it is not obvious."""
+        index = index_of(self._past, point := parse_point(text))
+        if isinstance(point, datetime):
+            click.echo(f"The last command up to {moment(int(point.timestamp()))} has the index {index}.")
+        elif isinstance(point, int) and point != index:
+            click.echo(f"{point} is the index {index} in the log.")
+        return index
+
+    def select(
+        self, first: str | None, until: str | None, limit: int, patterns: Sequence[str], has_bookkeeping: bool
+    ) -> Selection:
+        """Return what the options of `oarlock inspect` select."""
+        self._report_unknown(patterns)
+        return Selection(
+            None if first is None else self._end_of_list(first, is_start=True),
+            None if until is None else self._end_of_list(until, is_start=False),
+            limit,
+            patterns,
+            has_bookkeeping,
+        )
+
+    def _end_of_list(self, text: str, *, is_start: bool) -> int:
+        """Like `index_of`, but the commands whose time is in doubt are listed, for the user to judge."""
+        if not isinstance(point := parse_point(text), datetime):
+            return self.index_of(text)
+        time = point.timestamp()
+        found = boundary_at(self._past, time - 1 if is_start else time)  # The listed times are rounded up.
+        if found.possible > found.certain:
+            click.echo(f"Warning: {describe_doubt(found, time)}. They are included.", err=True)
+        word, index = ("From", found.certain + 1) if is_start else ("Until", found.possible)
+        click.echo(f"{word} {moment(int(time))}: index {index}.")
+        return index
+
+    def _report_unknown(self, patterns: Sequence[str]) -> None:
+        """Warn of each pattern that matches no command, neither of the member's code nor in its log."""
+        names = {name for _, code in self._past.recorded.codes if code for name in code.commands}
+
+        def unmatched() -> list[str]:
+            return [each for each in patterns if not any(_matches(name, each) for name in names)]
+
+        if unmatched():
+            commands = (each for each in self._past.entries() if each.kind is COMMAND)
+            names.update(name for each in commands for name in self._names(each))
+        for pattern in unmatched():
+            similar = get_close_matches(_CLASS_PREFIX.sub("", pattern), names, 1)
+            advice = f"did you mean {similar[0]!r}?" if similar else "--summary alone lists the names"
+            click.echo(f"Warning: the member knows no command {pattern!r}: {advice}", err=True)
 
     def back_up(self, file: Path, until: int) -> None:
         """Write the state at an index to a backup."""
@@ -111,8 +172,8 @@ class MemberPast:
     def show_reach(self) -> None:
         past = self._past
         following = next(past.entries(past.earliest), None)
-        date = None if following is None else past.date_of(following)
-        since = "" if date is None else f", before {moment(round(date))}"
+        date = None if following is None else past.dates.estimate(following)
+        since = "" if date is None else f", before {moment(math.ceil(date))}"
         newest = max(past.snapshots, default=0)
         click.echo(
             f"Its snapshot ends at index {newest}. It can go back to index {past.earliest or 1}{since}."
@@ -128,6 +189,7 @@ class MemberPast:
             [name, str(count), str(latest[name].index), self._date(latest[name])]
             for name, count in reversed(counts.most_common())
         ]
+        self._report_late(latest.values())
         click.echo(table(["command", "calls", "last index", "last time"], rows).rstrip())
 
     def show_commands(self, selection: Selection, *, with_outcomes: bool) -> None:
@@ -138,6 +200,7 @@ class MemberPast:
             found = self._selected(selection, selection.first - 1, selection.until)
             shown = [entry for entry, _ in islice(found, selection.limit)]
         outcomes = self._outcomes([each.index for each in shown]) if with_outcomes else {}
+        self._report_late(shown)
         more = "; --from, --until and --limit show others" if len(shown) == selection.limit else ""
         click.echo(f"{len(shown)} command{'' if len(shown) == 1 else 's'}{more}:")
         for entry in shown:
@@ -150,8 +213,17 @@ class MemberPast:
             click.echo(f"  {line}{outcomes.get(entry.index, '')}")
 
     def _date(self, entry: Entry) -> str:
-        date = self._past.date_of(entry)
-        return _NO_DATE if date is None else moment(round(date))
+        date = self._past.dates.estimate(entry)
+        # The time is rounded up, so that it includes its command when it is given as --until.
+        return _NO_DATE if date is None else moment(math.ceil(date))
+
+    def _report_late(self, entries: Iterable[Entry]) -> None:
+        dates = {each.index: self._past.dates.bounds(each) for each in entries}
+        if late := [index for index, date in dates.items() if date.earliest < date.latest < math.inf]:
+            click.echo(
+                f"Commands from index {min(late)} to {max(late)} may have run earlier than shown, if this "
+                "member was down or cut off then."
+            )
 
     def _show(self, value: Any) -> str:
         """Describe an argument or a result. Named structures have their values and steps encoded."""

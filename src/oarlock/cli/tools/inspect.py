@@ -36,22 +36,22 @@ _NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
     help="Maximum number of entries to print.",
 )
 @click.option(
-    "--from", "first", type=click.IntRange(1), help="List a Replica's commands from this index, not the tail."
+    "--from", "first", metavar="POINT", help="List a Replica's commands from this point, not the tail."
 )
-@click.option("--until", type=click.IntRange(1), help="List the commands up to this index.")
+@click.option("--until", metavar="POINT", help="List the commands up to this point.")
 @click.option(
     "--command", "patterns", multiple=True, metavar="NAME", help="List only this command. NAME may contain *."
 )
 @click.option("--all", "has_bookkeeping", is_flag=True, help="Also list the commands of sessions and locks.")
 @click.option("--summary", is_flag=True, help="Count the calls of each command, instead of listing them.")
-@click.option("--state", type=click.IntRange(1), metavar="INDEX", help="Print the state at this index.")
+@click.option("--state", metavar="POINT", help="Print the state at this point.")
 @click.option("--outcomes", is_flag=True, help="Run the commands again, and show their results or errors.")
 @click.option("--machine", metavar="MODULE:CLASS", help="The member's class. Implies --outcomes.")
 def inspect_command(
     path: Path,
     bucket: str | None,
     summary: bool,
-    state: int | None,
+    state: str | None,
     outcomes: bool,
     machine: str | None,
     **selected: Any,
@@ -59,10 +59,12 @@ def inspect_command(
     """Show what PATH contains, without changing it.
 
     PATH is the data directory of a member, which may be running, or an Oarlock or etcd backup. For a Replica
-    or a ready member, the commands in its log and its archive are listed.
+    or a ready member, the commands in its log and its archive are listed. A POINT is an index, a marker such
+    as 1234:5c0e77a1, or a time.
 
     \b
       oarlock inspect data --summary
+      oarlock inspect data --from "2026-03-02 14:05 UTC"
       oarlock inspect data --command clear --machine shop:Shop
       oarlock inspect data --state 1233 --machine shop:Shop
     """
@@ -70,18 +72,18 @@ def inspect_command(
 
     etcd, limit = path / "member" / "snap" / "db", selected["limit"]
     if path.is_dir() and not etcd.exists():
-        from oarlock.cli.replica.past import MemberPast, Selection
+        from oarlock.cli.replica.past import MemberPast
 
         _show_member(path)
         past = MemberPast(path, machine)
         if state is not None:
-            past.show_state(state)
+            past.show_state(past.index_of(state))
         elif past.is_replica():
             past.show_reach()
             if summary:
-                past.show_summary(Selection(**selected))
+                past.show_summary(past.select(**selected))
             else:
-                past.show_commands(Selection(**selected), with_outcomes=outcomes or bool(machine))
+                past.show_commands(past.select(**selected), with_outcomes=outcomes or bool(machine))
         return None
     if summary or state or outcomes or machine or selected["until"] or selected["patterns"]:
         raise click.UsageError(f"{path} has no log of a Replica: give the data directory of a member")

@@ -5,7 +5,8 @@ contain. A record is written before its commands are acknowledged, but fsync run
 Records therefore survive a process crash, but a power failure can lose the latest records. A command without
 a stored checksum is not verified on replay.
 
-The files also say how the cluster clock relates to the wall clock, which tells when a command ran.
+The files also say how the cluster clock relates to the wall clock, which tells when a command ran, and
+which epoch it ran in. Readers skip the kinds of records that they do not know.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import os
 import re
 import struct
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
@@ -46,11 +47,13 @@ _HEADER = struct.Struct("<BQI")
 """A record's header: kind, index and data size. The data follows, then a CRC-32 of header and data."""
 _CRC_BYTES = 4
 _decode_code = msgpack_decoder(Code).decode
-_OWNER, _RESULTS, _STATE, _CODE, _CANARY, _OFFSET = 1, 2, 3, 4, 5, 6
+_OWNER, _RESULTS, _STATE, _CODE, _CANARY, _OFFSET, _TIMELY_OFFSET, _EPOCH = 1, 2, 3, 4, 5, 6, 7, 8
 """Kinds of records. A file starts with an owner record, which has the member ID in the index field."""
 _SECONDS = struct.Struct("<d")
-_DRIFT_SECONDS = 1.0
+DRIFT_SECONDS = 1.0
 """The offset between the clocks is recorded again when it has changed by this much."""
+_STEADY_MILLISECONDS = 3000
+"""A member that catches up measures ever smaller offsets. So one that lasts this long is timely."""
 
 
 class RecordedChecksums:
@@ -65,6 +68,8 @@ class RecordedChecksums:
         codes: The code that has computed the results from an index on, in order.
         offsets: By how many seconds the wall clock was ahead of the cluster clock when the member applied the
             commands from an index on, in order.
+        timely_offsets: The offsets that are known to include no delay of this member, by index.
+        epochs: The first recorded index of each epoch after a restore or a forced recovery, by its number.
     """
 
     def __init__(self) -> None:
@@ -75,6 +80,8 @@ class RecordedChecksums:
         self.canary_of = 0
         self.codes: list[tuple[int, Code | None]] = []
         self.offsets: list[tuple[int, float]] = []
+        self.timely_offsets: dict[int, float] = {}
+        self.epochs: dict[int, int] = {}
 
     def add_results(self, first: int, sums: bytes) -> None:
         if not self.codes or self.codes[-1][1] is not self.code:
@@ -150,6 +157,10 @@ def _parse(contents: Iterable[bytes], owner: int) -> RecordedChecksums:
                 found.canary_of = index
             elif kind == _OFFSET:
                 found.offsets.append((index, _SECONDS.unpack(data)[0]))
+            elif kind == _TIMELY_OFFSET:
+                found.timely_offsets[index] = _SECONDS.unpack(data)[0]
+            elif kind == _EPOCH:
+                found.epochs.setdefault(int.from_bytes(data), index)
     return found
 
 
@@ -173,6 +184,11 @@ class ChecksumFiles:
     ) -> None:
         self._archive = archive
         self._offset: float | None = None
+        self._unconfirmed: tuple[int, int] | None = None
+        """The index and the cluster time at which `_offset` was measured, until it is known to be timely."""
+        self._epoch = 0
+        self._repeated: dict[int, bytes] = {}
+        """The records with which each new file begins, by their kind."""
         self._head = _record(_OWNER, owner, b"") + (
             _record(_CODE, 0, msgspec.msgpack.encode(code)) if code else b""
         )
@@ -195,12 +211,38 @@ class ChecksumFiles:
             self._append(_record(_RESULTS, first, sums))
             self._last = first + len(sums) // SUM_BYTES - 1
 
-    def note_date(self, first: int, last: Command, date: float) -> None:
-        """Record that the commands from index `first` to `last` are applied at this Unix time."""
-        offset = date - last.time / 1000
-        if last.index > self._last and (self._offset is None or abs(offset - self._offset) > _DRIFT_SECONDS):
+    def note_date(self, commands: Sequence[Command], date: float, age: float | None) -> None:
+        """Record that some commands are applied at a Unix time.
+
+        Args:
+            age: How many seconds ago the last of them was appended, if this member knows that.
+        """
+        last = commands[-1]
+        if last.index <= self._last:
+            return
+        offset = date - (age or 0.0) - last.time / 1000
+        if self._offset is None or abs(offset - self._offset) > DRIFT_SECONDS:
             self._offset = offset
-            self._append(_record(_OFFSET, max(first, self._last + 1), _SECONDS.pack(offset)))
+            self._append(_record(_OFFSET, max(commands[0].index, self._last + 1), _SECONDS.pack(offset)))
+            # The cluster clock has stood still between two terms.
+            self._unconfirmed = next(each.index for each in commands if each.term == last.term), last.time
+        if self._unconfirmed is not None:
+            index, time = self._unconfirmed
+            if age is not None or last.time - time >= _STEADY_MILLISECONDS:
+                self._unconfirmed = None
+                self._repeat(_TIMELY_OFFSET, index, _SECONDS.pack(self._offset))
+
+    def note_epoch(self, first: int, epoch: int) -> None:
+        """Record the number of the epoch in which a batch has ended that starts at index `first`."""
+        if epoch != self._epoch:
+            self._epoch = epoch
+            self._repeat(_EPOCH, first, epoch.to_bytes(8))
+
+    def _repeat(self, kind: int, index: int, data: bytes) -> None:
+        """Put a record into the open file and into all later ones, which outlive it."""
+        self._repeated[kind] = _record(kind, index, data)
+        if self._file is not None:
+            self._append(self._repeated[kind])
 
     def add_state(self, index: int, sums: StateSums) -> None:
         """Store the checksums of the state at an index."""
@@ -250,7 +292,7 @@ class ChecksumFiles:
                 self._file = self._begin_file()
                 if self._offset is not None:
                     record = _record(_OFFSET, self._last + 1, _SECONDS.pack(self._offset)) + record
-                record = self._head + self._canary + record
+                record = b"".join([self._head, self._canary, *self._repeated.values(), record])
             if os.write(self._file, record) < len(record):
                 raise OSError("the disk is full")
         except OSError as error:

@@ -8,10 +8,9 @@ difference. So the commands that follow the last equal checksum must also have t
 from __future__ import annotations
 
 import logging
-from bisect import bisect_right
 from collections.abc import Callable, Container, Iterator
 from contextlib import closing, contextmanager, suppress
-from itertools import accumulate, takewhile
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +24,7 @@ from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import RecordedChecksums, read_all_checksums
 from oarlock.library.consistency.code_identity import Code
 from oarlock.library.consistency.code_rules import ReplayDiffers
+from oarlock.library.consistency.dates import Dates
 from oarlock.library.consistency.logged_calls import describe
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
 from oarlock.machine import Command, MachineAdapter
@@ -63,6 +63,7 @@ class Past:
             self.recorded = read_all_checksums(data_dir, identity.ids[1])
             self.log = StoredLog(ReadOnlyFiles(), data_dir, identity.ids[1], self.recorded.last)
             self.snapshots = self.log.snapshots()
+        self.dates = Dates(self.recorded)
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
@@ -78,14 +79,14 @@ class Past:
 
     @cached_property
     def earliest(self) -> int:
-        """The lowest index from which the log continues a known state."""
+        """The lowest index whose state can be rebuilt."""
         newest = max(self.snapshots, default=0)
         first = next((entry.index for entry in self.entries()), newest + 1)
         return min((each for each in (0, *self.snapshots) if each + 1 >= first), default=newest)
 
-    def base_of(self, index: int) -> int:
-        """Return the index of the last snapshot up to an index, or 0."""
-        return max((each for each in self.snapshots if each <= index), default=0)
+    def base_of(self, index: int | None) -> int:
+        """Return the index of the last snapshot, of all or up to an index, or 0."""
+        return max((each for each in self.snapshots if index is None or each <= index), default=0)
 
     def is_all_in_snapshot(self) -> bool:
         """Return whether the newest snapshot is known to include every command in the log."""
@@ -98,25 +99,21 @@ class Past:
             index += 1
         return index >= self.recorded.last
 
-    def date_of(self, entry: Entry) -> float | None:
-        """Return about when an entry was appended, in Unix time; None if the member has not recorded that."""
-        place = bisect_right(self.recorded.offsets, entry.index, key=lambda each: each[0])
-        return entry.time / 1000 + self._offsets[place - 1] if place else None
-
-    @cached_property
-    def _offsets(self) -> list[float]:
-        # The cluster clock only falls behind. So if an offset shrinks later, the member had applied late.
-        return list(accumulate((offset for _, offset in reversed(self.recorded.offsets)), min))[::-1]
-
-    def load(self, adapter: MachineAdapter, index: int) -> Snapshot:
-        """Install one of the `snapshots`, or do nothing for index 0."""
-        if not index:
-            return NO_SNAPSHOT
-        with self._reading():
-            snapshot, reader = self.log.open_snapshot(index)
-        with closing(reader):
-            install(adapter, self.data_dir, Chunks(reader.pieces), index)
-        return snapshot
+    def load(self, adapter: MachineAdapter, until: int | None) -> Snapshot:
+        """Install the last snapshot, of all or up to an index. Do nothing if there is none."""
+        while index := self.base_of(until):
+            with self._reading():
+                try:
+                    snapshot, reader = self.log.open_snapshot(index)
+                except FileNotFoundError:  # The member has replaced it, and archives only some snapshots.
+                    self.snapshots = self.log.snapshots()
+                    if index in self.snapshots:
+                        raise
+                    continue
+            with closing(reader):
+                install(adapter, self.data_dir, Chunks(reader.pieces), index)
+            return snapshot
+        return NO_SNAPSHOT
 
     def state_at(self, adapter: MachineAdapter, index: int) -> Rerun:
         """Bring a state machine from its initial state to the one that the member had at an index.
@@ -125,14 +122,12 @@ class Past:
             UsageError: The member does not have this index.
             IncompatibleCode: The code cannot be trusted to reproduce that state.
         """
-        if index < 1:
-            raise UsageError(f"until must be the index of a log entry, which is at least 1, not {index}")
         if index < self.earliest and index not in self.snapshots:
             raise UsageError(
                 f"{self.data_dir}: the member can only go back to index {self.earliest}, not to {index}. "
                 "Another member may have older data"
             )
-        rerun = self.rerun(adapter, self.base_of(index), index)
+        rerun = self.rerun(adapter, index, index)
         try:
             rerun.run(index)
             rerun.confirm()
@@ -140,10 +135,11 @@ class Past:
             raise IncompatibleCode(f"{error}. {_ADVICE}") from None
         return rerun
 
-    def rerun(self, adapter: MachineAdapter, base: int, until: int) -> Rerun:
-        """Load a snapshot into a state machine in its initial state, to apply the entries up to an index."""
+    def rerun(self, adapter: MachineAdapter, start: int, until: int) -> Rerun:
+        """Load the last snapshot up to `start` into a new state machine, to apply entries up to `until`."""
         checked = CheckedMachine(adapter, None)
-        return Rerun(self, checked, self.load(adapter, base), self.recorded.between(base, until))
+        base = self.load(adapter, start)
+        return Rerun(self, checked, base, self.recorded.between(base.index, until))
 
 
 def install(adapter: MachineAdapter, source: Path, chunks: Iterator[bytes] | Chunks, index: int) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
 
 import msgspec
@@ -11,6 +12,7 @@ from oarlock.errors import IncompatibleCode, UsageError
 from oarlock.library.backups import read_backup
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.past import Past, Rerun, install
+from oarlock.library.consistency.points import index_of, parse_point
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
 from oarlock.machine.versions import encode_switch
 from oarlock.raft.types import NO_SNAPSHOT
@@ -28,6 +30,8 @@ class Replayed(msgspec.Struct, frozen=True):
     """Number of applied commands that had a recorded result."""
     version: int
     """The final version of the state machine."""
+    index: int = 0
+    """The log index of the last entry that the state includes."""
 
 
 def newest_snapshot(data_dir: Path) -> Path:
@@ -35,7 +39,9 @@ def newest_snapshot(data_dir: Path) -> Path:
     return data_dir / "snapshots" / snapshot_name(DiskSnapshots(data_dir / "snapshots").newest_index())
 
 
-def replay(machine: StateMachine | Machine, path: Path | str, until: int | None = None) -> Replayed:
+def replay(
+    machine: StateMachine | Machine, path: Path | str, until: int | str | datetime | None = None
+) -> Replayed:
     """Replay a backup or a data directory, to test a class against it or to get an earlier state.
 
     The function loads the snapshot, applies the log after it, and compares each result with the recorded
@@ -47,35 +53,40 @@ def replay(machine: StateMachine | Machine, path: Path | str, until: int | None 
     Args:
         machine: The state machine, in its initial state. On return, `machine` holds the replayed state.
         path: A backup, or the data directory of a member, which may be running.
-        until: Stop after the entry at this index, with the state that the member had then. The function
-            starts from the archive if necessary, and runs no pending upgrades.
+        until: Stop after this point, with the state that the member had then. It is a log index, an index
+            from `Replica.commands`, a marker from `oarlock inspect`, or a time. The function starts from the
+            archive if necessary, and runs no pending upgrades.
 
     Raises:
         IncompatibleCode: A command behaves differently or is missing, or the snapshot is incompatible with
             the class. The error message names the first incompatible command. With `until`, this is also
             raised for a changed command whose effect no recorded checksum confirms.
-        UsageError: The data does not include the index `until`.
+        UsageError: The data does not include `until`, or the member cannot tell the index of that time.
         StorageError: The files cannot be read, or lack some entries.
     """
     path, adapter = Path(path), MachineAdapter(machine)
+    point = None if until is None else parse_point(until)
     if path.is_dir():
         past = Past(path)
-        rerun = _rerun_to_end(past, adapter) if until is None else past.state_at(adapter, until)
+        rerun = (
+            _rerun_to_end(past, adapter) if point is None else past.state_at(adapter, index_of(past, point))
+        )
         commands, compared = rerun.commands, rerun.compared
     else:
         snapshot, chunks = read_backup(path)
-        if until not in (None, snapshot.index):
+        if point not in (None, snapshot.index):
             raise UsageError(f"{path} only has the state at index {snapshot.index}: use a data directory")
         install(adapter, path, chunks, snapshot.index)
         commands = compared = 0
-    if until is None:
+    index = adapter.applied_index
+    if point is None:
         _try_upgrades_and_snapshot(adapter)
-    return Replayed(commands, compared, adapter.version)
+    return Replayed(commands, compared, adapter.version, index)
 
 
 def _rerun_to_end(past: Past, adapter: MachineAdapter) -> Rerun:
     checked = CheckedMachine(adapter, None)
-    base = past.load(adapter, max(past.snapshots, default=0))
+    base = past.load(adapter, None)
     if base.index and isinstance(adapter.backend.machine, StateMachine) and _is_one_run(past):
         adapter.reset()
         base = NO_SNAPSHOT

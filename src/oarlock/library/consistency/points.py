@@ -1,0 +1,167 @@
+"""Finds the log index that a user means by a time, a marker, or an index from `Replica.commands`."""
+
+from __future__ import annotations
+
+import logging
+import math
+import re
+from contextlib import suppress
+from datetime import datetime
+from typing import NamedTuple, SupportsIndex
+
+from oarlock.errors import UsageError
+from oarlock.library.consistency.past import Past, command_of
+from oarlock.machine.versions import mark_of
+from oarlock.raft.types import COMMAND
+from oarlock.runtime.status import moment
+
+_log = logging.getLogger("oarlock.library")
+
+_NUMBER = re.compile(r"[+-]?\d[\d_]{0,30}")
+_MARKER = re.compile(r"(\d{1,20}):[0-9a-f]{8}")
+_EPOCH_MIN = 10**15
+"""An epoch counts the microseconds since 1970, and no log has that many entries."""
+
+
+class Marker(NamedTuple):
+    """A command as `oarlock inspect` lists it: see `mark_of`."""
+
+    log_index: int
+    text: str
+
+
+Point = int | Marker | datetime
+"""A point in a member's past."""
+
+
+class Boundary(NamedTuple):
+    """Where a time falls in the log.
+
+    Attributes:
+        certain: The last command that is known to have run by then, or 0.
+        possible: The last entry that may have. It is higher if the member has missed entries.
+        is_at_end: Whether the member has no command that is known to be later.
+    """
+
+    certain: int
+    possible: int
+    is_at_end: bool
+
+
+def parse_point(given: object) -> Point:
+    """Return the point that a number, a `datetime` or a text stands for. Raises `UsageError`."""
+    with suppress(ValueError, OverflowError):
+        point = _parse_text(given.strip()) if isinstance(given, str) else given
+        if isinstance(point, datetime):
+            return point.astimezone()
+        if isinstance(point, Marker):
+            return point
+        if isinstance(point, SupportsIndex) and int(point) >= 1:
+            return int(point)
+    raise UsageError(
+        f"{given!r:.100} is no point in the log: give an index of at least 1, a marker such as "
+        "200013:5c0e77a1, or a time such as '2026-03-02 14:05:31 UTC' or 2026-03-02T15:05+01:00"
+    )
+
+
+def _parse_text(text: str) -> Point:
+    if _NUMBER.fullmatch(text):
+        return int(text)
+    if marker := _MARKER.fullmatch(text):
+        return Marker(int(marker[1]), text)
+    time = datetime.fromisoformat(re.sub(r" ?UTC$", "Z", text.upper()))
+    # The text may come from the host's logs, or from `oarlock inspect`, which prints UTC.
+    if time.tzinfo is None and time.astimezone().utcoffset():
+        local = time.astimezone().isoformat()
+        raise UsageError(f"{text!r} needs a time zone: write '{time} UTC', or {local} for local time")
+    return time
+
+
+def index_of(past: Past, point: Point) -> int:
+    """Return the index of a point. For a time, that is the last command up to it.
+
+    Raises:
+        UsageError: The member does not have the point, or cannot tell which index it is.
+    """
+    if isinstance(point, datetime):
+        return _index_at(past, point.timestamp())
+    if isinstance(point, Marker):
+        return _checked_index(past, point)
+    return _without_epoch(past, point)
+
+
+def _checked_index(past: Past, marker: Marker) -> int:
+    index = marker.log_index
+    entry = next(past.entries(index - 1), None)
+    if entry is None or mark_of(entry.index, command_of(entry).data) != marker.text:
+        raise UsageError(
+            f"{past.data_dir}: the member has no command {marker.text}. If the cluster was restored since "
+            "that command, use a data directory from before the restore"
+        )
+    return index
+
+
+def _without_epoch(past: Past, number: int) -> int:
+    epochs = past.recorded.epochs
+    epoch = max((each for each in epochs if each < number), default=0)
+    if not epoch and number < _EPOCH_MIN:
+        return number
+    # A later epoch has used the following indexes again.
+    end = min((first - 1 for each, first in epochs.items() if each > epoch), default=past.recorded.last)
+    if number - epoch > end:
+        raise UsageError(
+            f"{past.data_dir}: the member has no record of the index {number} from `commands()`. If the "
+            "cluster was restored since that command, use a data directory from before the restore. "
+            "Otherwise, try another member, or subtract the cluster's `epoch`"
+        )
+    return number - epoch
+
+
+def _index_at(past: Past, time: float) -> int:
+    found, shown = boundary_at(past, time), moment(math.floor(time))
+    if found.possible > found.certain:
+        raise UsageError(
+            f"{past.data_dir}: {describe_doubt(found, time)}. Use a member that was running then, preferably "
+            "the leader, or choose an index with `oarlock inspect`"
+        )
+    if not found.certain:
+        raise UsageError(
+            f"{past.data_dir}: the member has no command up to {shown}, and can only go back to index "
+            f"{past.earliest or 1}. Another member may have older data"
+        )
+    if found.is_at_end:
+        _log.warning(
+            "%s: the member's last command, at index %d, ran before %s. If it was down or cut off then, "
+            "other members may have later commands",
+            *(past.data_dir, found.certain, shown),
+        )
+    return found.certain
+
+
+def describe_doubt(boundary: Boundary, time: float) -> str:
+    start = f"from index {boundary.certain + 1}" if boundary.certain else "up"
+    return (
+        f"the member may have missed the entries {start} to index {boundary.possible} when they were "
+        f"written, so it cannot tell which of them ran by {moment(math.floor(time))}"
+    )
+
+
+def boundary_at(past: Past, time: float) -> Boundary:
+    """Find a Unix time among the committed commands."""
+    certain = possible = previous = 0
+    for entry in past.entries():
+        if entry.index > past.log.commit_index:
+            break
+        if previous and entry.index > previous + 1:
+            possible = entry.index - 1
+        previous = entry.index
+        if entry.kind is COMMAND:
+            date = past.dates.bounds(entry)
+            if date.earliest > time:
+                return Boundary(certain, possible, is_at_end=False)
+            possible = entry.index
+            if date.latest <= time:
+                certain = entry.index
+    if (newest := max(past.snapshots, default=0)) > previous > 0:  # Another member has sent it.
+        possible = newest
+    return Boundary(certain, possible, is_at_end=True)
