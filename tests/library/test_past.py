@@ -19,9 +19,7 @@ import pytest
 import oarlock
 from oarlock.cli import run
 from oarlock.library.consistency import checksum_files
-from oarlock.library.consistency.past import Past
 from oarlock.library.named.state.structures import Structures
-from oarlock.raft.types import Entry
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import space
 from oarlock.sync import Replica, connect
@@ -266,15 +264,6 @@ def test_the_archive_can_be_turned_off(member: Make, data: Path) -> None:
             fill(replica, 1)
             fill(replica, 1)
         assert any(data.glob("archive/*")) is is_kept
-
-
-def test_a_command_that_was_applied_late_gets_the_time_when_it_ran(member: Make, data: Path) -> None:
-    with member(Store()):
-        past = Past(data)
-    # The member was down from index 10 to 19, and the whole cluster before index 30.
-    past.recorded.offsets = [(5, 1000.0), (10, 1600.0), (20, 1000.0), (30, 5000.0)]
-    dates = [past.date_of(Entry(index, 1, time=index * 1000)) for index in (4, 9, 15, 35)]
-    assert dates == [None, 1009.0, 1015.0, 5035.0]
 
 
 OLD_MEMBER = """

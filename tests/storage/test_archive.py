@@ -111,6 +111,15 @@ def test_a_busy_member_stays_within_its_budget_and_uses_most_of_it() -> None:
     assert member.last - member.earliest() > 100
 
 
+def test_on_a_small_disk_it_always_reaches_back_over_most_of_its_log() -> None:
+    member = Member()
+    member.files.set_capacity(40 * SEGMENT)
+    member.work(12)
+    for _ in range(25):
+        member.work(1)
+        assert member.last - member.earliest() > 0.7 * len(member.indexes())
+
+
 @pytest.mark.parametrize("options", [{"budget": 0}, {"owner": 8}])
 def test_it_is_emptied_if_it_is_turned_off_or_belongs_to_an_earlier_member(options: dict[str, int]) -> None:
     (member := Member()).work(3)

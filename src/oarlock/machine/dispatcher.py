@@ -224,6 +224,7 @@ class MachineAdapter:
             return None
         if known.kind != VALUE and (error := known.error()):
             raise error
+        self._check_part(call)
         return known.exact or known.data
 
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
@@ -411,6 +412,7 @@ class MachineAdapter:
         """
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
         loans, decode_usual = self._loans, self._usual_calls.decode
+        parts = self.commands.original_parts
         is_observed = self.on_change is not None or self.recent is not None
         for command in commands:
             self.running = command
@@ -418,7 +420,7 @@ class MachineAdapter:
                 self._advance(command)  # before decoding, because a model's validator may read the clock
             request = command.request
             usual = None if is_observed or type(request) is Call else decode_usual(command.data)
-            if usual is None:
+            if usual is None or (parts is not None and parts.replaced_part_of(usual[0].name)):
                 level = self.extensions.level
                 results.append(self._apply_one(command))
                 if level < Since.FIXED_CONTEXT <= self.extensions.level:
@@ -453,16 +455,28 @@ class MachineAdapter:
             raise self._incompatible(command, f"it is not an encoded command: {error}") from None
         try:
             if call.session or call.name in MANAGEMENT:
-                return self._apply_in_session(call, command)
+                result = self._apply_in_session(call, command)
+                self._check_part(call)
+                return result
             if call.name == SWITCH:
                 return self._switch(call, command)
             spec, result = self._execute(call, command)
+            self._check_part(call)
             if command.request is call:
                 return spec.results.encode_for(call.shape, result)
             # Without a local caller, nobody can mutate the result, so skip the copy.
             return result if command.request is None else spec.results.copy(result)
         except (RequestError, UsageError) as error:
             return self._as_result(error, command)
+
+    def _check_part(self, call: Call) -> None:  # compat-level: 3
+        """Raise `UsageError` instead of acknowledging a command that has run on a replaced part.
+
+        Only the caller is told. The state, the checksums and the session stay as on earlier releases.
+        """
+        parts = self.commands.original_parts
+        if parts is not None and self.extensions.level < Since.CURRENT_PARTS:
+            parts.check_applied(call.name)
 
     def _as_result(self, error: Exception, command: Command) -> Exception:
         """Return an exception as a result, with tracebacks only if a `StateMachine`'s caller can see them."""
@@ -500,7 +514,11 @@ class MachineAdapter:
             stage(command, arguments)
         self.last_run[name] = self.changed_at = index
         self._loans.direct = spec.is_built_in
+        parts = self.commands.original_parts
         try:
+            # A member that has loaded a snapshot cannot know of the replacement, so none may refuse here.
+            if parts is not None and self.extensions.level >= Since.CURRENT_PARTS:
+                method = parts.current_method(name, method)
             result = method(*arguments)
         except (Exception, SystemExit) as error:
             raise self._failure(error, name, command)  # noqa: B904 (it has its cause)

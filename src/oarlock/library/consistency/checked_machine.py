@@ -60,6 +60,7 @@ class CheckedMachine:
     Attributes:
         files: The checksum files, which are opened when the first entry is applied.
         archive: Takes the checksum files that a snapshot covers, once the data directory is open.
+        age_of: Returns how many seconds ago a command was appended, or None if the member cannot tell.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
         captures: Captures a large state in the background, once the member runs.
@@ -83,6 +84,7 @@ class CheckedMachine:
         self.adapter = adapter
         self.files: ChecksumFiles | None = None
         self.archive: Archive | None = None
+        self.age_of: Callable[[Command], float | None] = lambda command: None
         self.halted = halted
         self._is_suspect = is_suspect
         self.closing = False
@@ -201,7 +203,7 @@ class CheckedMachine:
             self.open()
         self.replay.check_meaning(commands)
         if commands and self.files is not None:
-            self.files.note_date(commands[0].index, commands[-1], time.time())
+            self.files.note_date(commands, time.time(), self.age_of(commands[-1]))
         first = self.adapter.applied_index + 1
         if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.stage is not None:
             return run_steps(self._steps(commands, applied_index))
@@ -368,6 +370,7 @@ class CheckedMachine:
             if first <= self.replay.last:
                 self.replay.check_results(first, sums)
             if self.files is not None:
+                self.files.note_epoch(first, self.adapter.extensions.epoch.number)
                 self.files.add_results(first, sums)
 
 

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
 from oarlock.errors import OarlockError
@@ -19,7 +20,7 @@ from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.listener import RemoteService
 from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.security import ServeSettings
-from oarlock.machine import MachineAdapter
+from oarlock.machine import Command, MachineAdapter
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.runtime import Runtime
 
@@ -94,6 +95,7 @@ class Components:
             IncompatibleCode: The replay has failed.
         """
         self._runtime, machine, adapter = runtime, self.machine, self.machine.adapter
+        machine.age_of = partial(_age_of, runtime)
         machine.captures = LargeCaptures(runtime, adapter, may_fork=self._may_fork, cpu_time=self._cpu_time)
         parts.push_async_callback(machine.captures.close)
         send_snapshots_to_new_members(runtime.raft, machine)
@@ -131,3 +133,10 @@ class Components:
         if self._serving is not None:
             self.service = RemoteService(frontend, self._serving, admin, self._data_dir)
             safeguards.spawn(parts, self.service.run)
+
+
+def _age_of(runtime: Runtime, command: Command) -> float | None:
+    """Return the seconds since a command was appended. Only the leader that has stamped it knows them."""
+    if runtime.raft.leading is None or runtime.raft.term != command.term:
+        return None
+    return (runtime.cluster_time - command.time) / 1000

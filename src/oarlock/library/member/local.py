@@ -138,7 +138,8 @@ class LocalAccess(MemberAccess):
                     raise
                 self._machine.reset()  # It has loaded a snapshot of the data that is now quarantined.
                 runtime = await self._open(parts)
-            self._machine.on_failure = FailureLog(lambda: self._components.machine.replay.last).note
+            failures = FailureLog(self._machine, lambda: self._components.machine.replay.last)
+            self._machine.on_failure = failures.note
             runtime.startup.require(Step.OPEN, lambda: self._runtime is not None)
             components = self._components
             await components.start(

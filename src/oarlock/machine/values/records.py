@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import dis
 import enum
 import typing
 from collections.abc import Callable, Mapping
@@ -169,7 +168,9 @@ def _hook_of(cls: Any, style: Style) -> Callable[[Any], Any] | None:
 def _assigned_by(function: Any) -> list[str]:
     if not hasattr(function, "__code__"):
         return []
-    return [each.argval for each in dis.get_instructions(function) if each.opname == "STORE_ATTR"]
+    from oarlock.machine.snapshots.uses import stored_attributes  # That module depends on this one.
+
+    return stored_attributes(function.__code__)
 
 
 def _instance_in(error: Exception, cls: type) -> Any:
