@@ -60,6 +60,9 @@ if TYPE_CHECKING:
 else:  # `typing.TypeVar` has no default before Python 3.13
     M = TypeVar("M", bound=StateMachine | Machine)
 
+_BUILD_CHARACTERS_MAX = 200
+"""Enough for the name of an image with its digest."""
+
 
 class Replica(ClusterHandle[M]):
     """One member of a cluster that replicates a state machine.
@@ -135,6 +138,9 @@ class Replica(ClusterHandle[M]):
 
         snapshots: When to write a snapshot, and how much of the log to keep. The snapshot policy only applies
             to state machines that have snapshots: derived ones, or those of `snapshot` and `restore`.
+        build: Identifies this program's code, such as its Git commit. Only one build then executes each
+            command: a member with another build forwards its calls, until a majority has that build and
+            the cluster switches to it. The class needs snapshots.
         auto_upgrade: Whether the cluster switches to a new `version` of the state machine as soon as all
             members have it. If any member sets ``auto_upgrade=False``, the version only changes when you call
             `upgrade`. Until that call, you can still roll back.
@@ -199,6 +205,7 @@ class Replica(ClusterHandle[M]):
         add_self: bool = False,
         max_voters: int | None = None,
         bootstrap_expect: int | None = None,
+        build: str | None = None,
     ) -> None:
         limits = limits or RuntimeLimits()
         if request_timeout is None:
@@ -246,6 +253,7 @@ class Replica(ClusterHandle[M]):
             skip_founding_check=unsafe_skip_bootstrap_check or unsafe_skip_founding_check,
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,
+            build=_checked_build(build),
             serving=ServeSettings.of(serve, origin.peer_url, tls, serve_tls, token_file, admin_token_file),
         )
         super().__init__(self._create_access(assembly, shared), machine, request_timeout)
@@ -291,7 +299,7 @@ class Replica(ClusterHandle[M]):
 
         A leader first stops its job and transfers its leadership, so that the cluster need not wait for an
         election. The member then writes a snapshot, so that a restart with new code does not have to replay
-        old commands.
+        old commands. With a `build`, the last member that has the state first hands it over.
         """
         await self._close()
 
@@ -495,6 +503,19 @@ def _core_config(
         early_bytes_max=EARLY_BYTES_MAX,
         lease_reads=lease_reads,
     )
+
+
+def _checked_build(build: object) -> str:
+    if build is None:
+        return ""
+    # A build that was read from a file or from a command ends with a line break.
+    name = build.strip() if isinstance(build, str) else ""
+    if not (0 < len(name) <= _BUILD_CHARACTERS_MAX and name.isprintable()):
+        raise UsageError(
+            f"build must be a string of 1 to {_BUILD_CHARACTERS_MAX} printable characters that identifies "
+            f"the code, such as a Git commit, not {build!r:.100}"
+        )
+    return name
 
 
 def _adapter_for(machine: Any, shared: bool) -> MachineAdapter:

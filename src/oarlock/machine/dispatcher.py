@@ -11,12 +11,14 @@ import msgspec
 from oarlock.caching import cached_property
 from oarlock.errors import (
     DECODE_ERRORS,
+    Busy,
     CommandFailed,
     IncompatibleCode,
     OarlockError,
     RequestError,
     UsageError,
     WrongVersion,
+    with_code,
 )
 from oarlock.machine._compat import state_at
 from oarlock.machine.backends.base import Backend
@@ -34,6 +36,7 @@ from oarlock.machine.built_in.sessions import (
     Sessions,
     checksum_of,
 )
+from oarlock.machine.built_in.tenure import BEGIN_TENURE, Tenure, decode_tenure, runs_application
 from oarlock.machine.byte_commands import Returned, is_machine
 from oarlock.machine.clock import CommandClock, QueryClock, query_clock
 from oarlock.machine.commands import BoundCommand, CommandTable
@@ -88,6 +91,8 @@ class MachineAdapter:
         on_change: A callback that receives the name and arguments of each executed command. When a snapshot
             is installed or the version is switched, the callback receives "" as the name.
         on_failure: A callback that receives the name, the index and the exception of each failed method.
+        on_tenure: A callback that receives the previous tenure and the index, whenever a tenure begins.
+        may_execute: Returns whether this member's build may execute the command at an index.
         recent: The latest commands and their results, while this member has listeners.
         context: The context variables of commands and snapshots.
         running: The command that is being applied.
@@ -124,6 +129,8 @@ class MachineAdapter:
         self.extensions.on_epoch = self._end_sessions
         self.on_change: Callable[[str, Sequence[Any]], None] | None = None
         self.on_failure: Callable[[str, int, BaseException], None] | None = None
+        self.on_tenure: Callable[[Tenure, int], None] = lambda before, index: None
+        self.may_execute: Callable[[int], bool] = lambda index: True
         self.recent: RecentCommands | None = None
         self._clock = CommandClock(extensions=self.extensions)
         self.context = FixedContext(type(backend.machine))
@@ -414,15 +421,22 @@ class MachineAdapter:
         loans, decode_usual = self._loans, self._usual_calls.decode
         parts = self.commands.original_parts
         is_observed = self.on_change is not None or self.recent is not None
+        may_inline = not (is_observed or self.extensions.tenure.build)
         for command in commands:
             self.running = command
             if command.time > sessions.now:
                 self._advance(command)  # before decoding, because a model's validator may read the clock
             request = command.request
+<<<<<<< Updated upstream
             usual = None if is_observed or type(request) is Call else decode_usual(command.data)
             if usual is None or (parts is not None and parts.replaced_part_of(usual[0].name)):
+=======
+            usual = decode_usual(command.data) if may_inline and type(request) is not Call else None
+            if usual is None:
+>>>>>>> Stashed changes
                 level = self.extensions.level
                 results.append(self._apply_one(command))
+                may_inline = may_inline and not self.extensions.tenure.build
                 if level < Since.FIXED_CONTEXT <= self.extensions.level:
                     self.backend.leave_level(level)
                     return
@@ -454,12 +468,16 @@ class MachineAdapter:
         except DECODE_ERRORS as error:
             raise self._incompatible(command, f"it is not an encoded command: {error}") from None
         try:
+            if self.extensions.tenure.number and runs_application(call.name):
+                self._check_tenure(call, command)
             if call.session or call.name in MANAGEMENT:
                 result = self._apply_in_session(call, command)
                 self._check_part(call)
                 return result
             if call.name == SWITCH:
                 return self._switch(call, command)
+            if call.name == BEGIN_TENURE:
+                return self._begin_tenure(command)
             spec, result = self._execute(call, command)
             self._check_part(call)
             if command.request is call:
@@ -469,6 +487,7 @@ class MachineAdapter:
         except (RequestError, UsageError) as error:
             return self._as_result(error, command)
 
+<<<<<<< Updated upstream
     def _check_part(self, call: Call) -> None:  # compat-level: 3
         """Raise `UsageError` instead of acknowledging a command that has run on a replaced part.
 
@@ -477,6 +496,25 @@ class MachineAdapter:
         parts = self.commands.original_parts
         if parts is not None and self.extensions.level < Since.CURRENT_PARTS:
             parts.check_applied(call.name)
+=======
+    def _check_tenure(self, call: Call, command: Command) -> None:
+        """Raise `Busy` if a command is void, or `IncompatibleCode` if it is for another build."""
+        tenure = self.extensions.tenure
+        if tenure.voids(call.tenure):
+            raise with_code(Busy("the build in force has changed: nothing was done"), "other_build")
+        # A running member stands by before it gets here, but not while it replays a long log from its files.
+        if not self.may_execute(command.index):
+            raise IncompatibleCode(
+                f"only the build {tenure.build!r} may execute the entry at index {command.index}: start this "
+                "member with that build, and stop it cleanly"
+            )
+
+    def _begin_tenure(self, command: Command) -> None:
+        before, proposed = self.extensions.tenure, decode_tenure(command.data)
+        if before.is_followed_by(proposed):
+            self.extensions.tenure = proposed
+            self.on_tenure(before, command.index)
+>>>>>>> Stashed changes
 
     def _as_result(self, error: Exception, command: Command) -> Exception:
         """Return an exception as a result, with tracebacks only if a `StateMachine`'s caller can see them."""

@@ -61,6 +61,7 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _differences,
         _machines,
         _versions,
+        _builds,
         _blocked_commits,
         _slow_links,
         _disks,
@@ -437,6 +438,21 @@ def _machines(view: _ClusterView) -> Iterator[Finding]:
             yield info(text, "they are backups: remove them if you do not need them", status.id)
 
 
+def _builds(view: _ClusterView) -> Iterator[Finding]:
+    builds = [each.machine.build for each in view.participating if each.machine and each.machine.build]
+    if not builds:
+        return
+    for why in dict.fromkeys(each.unprotected for each in builds if each.unprotected):
+        advice = "correct that before you deploy an edited command"
+        yield warning(f"build= does not protect this cluster: {why}", advice)
+    build = max(builds, key=lambda each: len(each.members))
+    if all(each.outage for each in builds):
+        yield critical("no member executes commands", build.outage)
+    elif others := [name for name, each in build.members.items() if build.in_force not in ("", each)]:
+        text = f"the build {build.in_force!r} is in force, and these members stand by: {', '.join(others)}"
+        yield info(text, "complete the deployment, or roll it back")
+
+
 def _versions(view: _ClusterView) -> Iterator[Finding]:
     machine = None if view.leader is None else view.leader.machine
     if machine is None or max(machine.members.values(), default=0) <= machine.version:
@@ -543,7 +559,8 @@ def _disks(view: _ClusterView) -> Iterator[Finding]:
                 status.id,
             )
         lag = status.commit_index - status.applied_index
-        if lag > _APPLY_LAG:
+        stands_by = status.machine and status.machine.build and status.machine.build.stands_by
+        if lag > _APPLY_LAG and not stands_by:
             yield warning(
                 f"{view.name(status.id)} has yet to apply {lag} committed entries",
                 "this is normal after a start. Otherwise, its disk or processor is too slow",

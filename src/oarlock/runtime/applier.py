@@ -9,6 +9,9 @@ If the disk is full, the member pauses until space is freed.
 A member is *halted* if its state machine cannot apply an entry, or has diverged. A halted member applies
 nothing and serves no requests until a snapshot replaces its state. A halted member still votes and stores
 entries, so that the other members keep their quorum.
+
+A member *stands by* if the next entry is for another build. It is then halted with an intact state, and still
+follows membership changes.
 """
 
 from __future__ import annotations
@@ -16,9 +19,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
@@ -31,12 +34,13 @@ from oarlock.errors import (
     RequestError,
     Stopped,
     invariant,
+    with_code,
 )
 from oarlock.host.garbage import note_processed
 from oarlock.machine import Command, Machine, TakesLong
 from oarlock.raft import EntryKind, Raft, Ready
 from oarlock.raft.messages import InstallSnapshot
-from oarlock.raft.types import Index, NodeId, Snapshot, StoredSnapshot
+from oarlock.raft.types import Entry, Index, NodeId, Snapshot, StoredSnapshot
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.metrics import RuntimeMetrics
@@ -54,6 +58,23 @@ _HELD_BYTES_MAX = 256 << 20
 """Memory limit for a halted member's unapplied entries. The member stops when it exceeds this limit."""
 _ENTRY_BYTES = 200
 """Approximate memory overhead of an entry."""
+
+
+class StandsBy(OarlockError):
+    """The reason for the halt of a member that stands by."""
+
+
+class Gate(Protocol):
+    """The optional attribute `gate` of a state machine, which decides when its member stands by."""
+
+    @property
+    def reason(self) -> str: ...
+
+    def admit(self, entries: Sequence[Entry]) -> int:
+        """Return how many entries to apply before asking again. With 0, the member stands by."""
+
+    def hold(self, entries: Sequence[Entry]) -> None:
+        """Note the entries that are committed while the member stands by."""
 
 
 @dataclass(eq=False)
@@ -83,6 +104,7 @@ class Applier:
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
+        self._gate: Gate | None = getattr(self.machine, "gate", None)
         self._term = 0
         self._task: asyncio.Task[None] | None = None
         """Applies a batch that is slow or waits for disk space."""
@@ -130,9 +152,8 @@ class Applier:
         """Let a batch end at an index, so that a `pause` can keep the state of exactly that index."""
         self._batch_end = index
 
-    def _until_batch_end(self, ready: Ready) -> Ready:
+    def _split(self, ready: Ready, count: int) -> Ready:
         """Return the start of a Ready, and put the rest at the front of the queue."""
-        count = self._batch_end - ready.committed[0].index + 1
         first, rest = ready.committed[:count], ready.committed[count:]
         size = sum(len(entry.data) for entry in first)
         replace = msgspec.structs.replace
@@ -144,7 +165,8 @@ class Applier:
     def halt(self, error: OarlockError) -> None:
         """Stop applying entries, and fail the pending requests."""
         if str(error) != str(self.halted):
-            _log.error("this member has stopped applying entries: %s", error)
+            severity = logging.INFO if isinstance(error, StandsBy) else logging.ERROR
+            _log.log(severity, "this member has stopped applying entries: %s", error)
         self.halted = error
         self.proposals.fail_all(self.refusal)
         self.reads.fail_all(self.refusal)
@@ -154,7 +176,8 @@ class Applier:
         why = f"this member applies nothing: {self.halted}"
         if isinstance(self.halted, IncompatibleCode):
             return Stopped(why, outcome_unknown=sent)
-        return OutcomeUnknown(why) if sent else Busy(why)
+        error = OutcomeUnknown(why) if sent else Busy(why)
+        return with_code(error, "other_build") if isinstance(self.halted, StandsBy) else error
 
     def replace_state(self, source: NodeId, stored: StoredSnapshot) -> bool:
         """Start fetching a peer's snapshot for this halted member. Return whether the fetch started."""
@@ -180,6 +203,8 @@ class Applier:
             return
         self._hold_waiting()
         held = self._held
+        if isinstance(self.halted, StandsBy):  # It may never write a snapshot that would shorten its log.
+            self.snapshots.log_storage.compact(snapshot.index)
         self._install(snapshot)
         self._add_held(held, snapshot.index)
 
@@ -204,6 +229,9 @@ class Applier:
 
     def _hold(self, ready: Ready) -> None:
         self._held.append(ready)
+        if self._gate is not None and isinstance(self.halted, StandsBy):
+            self._gate.hold(ready.committed)
+            self._note_configurations(ready.committed)
         self._held_bytes += ready.committed_bytes + _ENTRY_BYTES * len(ready.committed)
         if self.halted is not None and self._held_bytes > _HELD_BYTES_MAX:
             raise self.halted
@@ -219,12 +247,17 @@ class Applier:
 
     def _process(self, ready: Ready) -> None:
         if ready.committed and ready.committed[0].index <= self._batch_end < ready.committed[-1].index:
-            ready = self._until_batch_end(ready)
+            ready = self._split(ready, self._batch_end - ready.committed[0].index + 1)
         if ready.install is not None:
             if self.fetching.is_deferred:
                 self._task = asyncio.get_running_loop().create_task(self._install_later(ready, ready.install))
                 return
             self._install(ready.install)
+        if ready.committed and self._gate is not None and self.halted is None:
+            if not (count := self._gate.admit(ready.committed)):
+                self.halt(StandsBy(self._gate.reason))
+            elif count < len(ready.committed):
+                ready = self._split(ready, count)
         if ready.committed:
             if ready.committed[-1].term != self._term:
                 self._term = ready.committed[-1].term
@@ -261,10 +294,13 @@ class Applier:
         note_processed(ready.committed_bytes)
         self.snapshots.applied(len(entries), ready.committed_bytes)
         if len(commands) < len(entries):
-            for entry in entries:
-                if entry.kind is EntryKind.CONFIGURATION:
-                    self.changes.configuration_applied(entry.index, entry.term)
-                    self.on_configuration()
+            self._note_configurations(entries)
+
+    def _note_configurations(self, entries: Sequence[Entry]) -> None:
+        for entry in entries:
+            if entry.kind is EntryKind.CONFIGURATION:
+                self.changes.configuration_applied(entry.index, entry.term)
+                self.on_configuration()
 
     async def _apply_later(
         self, ready: Ready, commands: list[Command], ours: Ours, began: float, obstacle: TakesLong | DiskFull
@@ -332,7 +368,7 @@ class Applier:
         Pending commands that may be included in the snapshot fail, because their outcome is unknown.
         """
         self.fetching.install(snapshot)
-        if self.halted is not None:
+        if not isinstance(self.halted, StandsBy | None):
             _log.warning("a snapshot has replaced this member's state: resuming")
         self.halted, self._held, self._held_bytes = None, [], 0
         self.raft.applied(snapshot.index)

@@ -23,6 +23,7 @@ class _Read(msgspec.Struct):
     on_ready: OnReady
     timeout: float
     deadline: float
+    needs_state: bool = True
     done: bool = False
 
 
@@ -56,8 +57,11 @@ class Reads:
         """Number of reads that timed out."""
         self._expiry = DeadlineTimer(self._expire)
 
-    def add(self, on_ready: OnReady, timeout: float, now: float) -> None:
+    def add(self, on_ready: OnReady, timeout: float, now: float, needs_state: bool = True) -> None:
         """Queue a read. `on_ready` is called once: with None when the read may proceed, or with an error.
+
+        Args:
+            needs_state: if False, the read only needs the log, and `committed` can release it, too.
 
         Raises:
             Busy: too many reads are pending.
@@ -66,7 +70,7 @@ class Reads:
             raise Busy(f"{self.count} reads are already pending: retry later")
         self.count += 1
         deadline = now + timeout
-        self.queued.append(_Read(on_ready, timeout, deadline))
+        self.queued.append(_Read(on_ready, timeout, deadline, needs_state))
         if deadline < self._expiry.due:
             self._expiry.watch(deadline)
 
@@ -105,6 +109,13 @@ class Reads:
             self.fresh_at = max(self.fresh_at, asked)
             for waiter in waiters:
                 self._finish(waiter, None)
+
+    def committed(self, index: Index) -> None:
+        """On a halted member, release the reads that only need the log up to this index."""
+        for needed, _, waiters in list(self._confirmed):
+            for waiter in waiters:
+                if needed <= index and not waiter.needs_state:
+                    self._finish(waiter, None)
 
     def deadlines(self) -> list[tuple[float, float]]:
         """Return the deadline and the timeout of each pending read."""

@@ -218,6 +218,8 @@ class ReadyLoop:
             self.reads.confirmed(state.context, state.index)
         if ready.reads or ready.committed:
             self.reads.applied(self.raft.applied_index)
+            if self.applier.halted is not None:
+                self.reads.committed(self.raft.commit_index)
         for answer in ready.changes:
             self.changes.answered(answer)
         if self.raft.configurations.index != self._configuration_index:

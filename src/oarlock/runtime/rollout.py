@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
 
@@ -66,18 +67,27 @@ class Rollout:
 
     Args:
         automatic: if False, the cluster only switches when `switch` is called.
+        stamp: marks a switch as a command of the build in force, which runs the `upgrade` methods.
     """
 
-    def __init__(self, runtime: Runtime, machine: VersionedMachine, *, automatic: bool = True) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        machine: VersionedMachine,
+        *,
+        automatic: bool = True,
+        stamp: Callable[[bytes], bytes] = bytes,
+    ) -> None:
         self._runtime = runtime
         self._machine = machine
         self._automatic = automatic
+        self.stamp = stamp
         self._clock = asyncio.get_running_loop().time
         self._announcements: dict[NodeId, tuple[VersionReport, float]] = {}
         self._latest: dict[NodeId, VersionReport] = {}
         """What each member has last announced, however long ago."""
-        self._logged: tuple[Term, int] = (0, 0)
-        """The term and version of the last switch that this member proposed."""
+        self._logged: tuple[Term, bytes] = (0, b"")
+        """The term and the command of the last switch that this member proposed."""
         runtime.out_of_band.listeners.append(self._on_announcement)
         runtime.startup.require(Step.VERSIONS, self._is_settled)
 
@@ -140,7 +150,7 @@ class Rollout:
         deadline = self._clock() + min(timeout, _VALID_SECONDS)
         while self._machine.version < wanted:
             if self._common_version() >= wanted:
-                await self._runtime.submit(encode_switch(wanted), None, timeout)
+                await self._runtime.submit(self.stamp(encode_switch(wanted)), None, timeout)
             elif self._clock() >= deadline:
                 raise WrongVersion(f"cannot switch: {self.obstacle(wanted) or 'the members change'}", wanted)
             else:
@@ -155,10 +165,13 @@ class Rollout:
                 await runtime.transfer_leadership(able[0])
             return
         version = self._common_version()
-        if version > self._machine.version and not self.manual and self._logged != (runtime.term, version):
+        if version <= self._machine.version or self.manual:
+            return
+        command = self.stamp(encode_switch(version))
+        if self._logged != (runtime.term, command):
             # Synchronously, so that no membership change comes between the decision and the entry.
-            index = runtime.append(encode_switch(version))
-            self._logged = runtime.term, version
+            index = runtime.append(command)
+            self._logged = runtime.term, command
             _log.info(
                 "all running members support state machine version %d: switching to that version at index %d",
                 version,

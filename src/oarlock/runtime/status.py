@@ -217,6 +217,25 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.command or 'a command'} {what} at index {self.index} on these members: {groups}"
 
 
+class BuildStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """Which build executes the commands. A build of "" stands for a program that passes none."""
+
+    own: str
+    in_force: str
+    members: dict[str, str]
+    """The build of each running member, by name."""
+    stands_by: bool = False
+    """Whether this member forwards its calls."""
+    was_ready: bool = False
+    """Whether it has been able to serve calls since its start."""
+    needed: str = ""
+    """The build that has to run once more, because no running member has the state; otherwise ""."""
+    outage: str = ""
+    """Why no member executes commands, and what to do; otherwise ""."""
+    unprotected: str = ""
+    """Why different code may execute an entry, although this member has a build; otherwise ""."""
+
+
 class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The versions of a user-defined state machine, and whether this member can apply its commands."""
 
@@ -240,6 +259,8 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """How the replicated object may differ from a plain one, such as an attribute that snapshots omit."""
     level: int = 0
     """The cluster's feature level, as of this member's applied index; 0 from a member before Oarlock 0.4."""
+    build: BuildStatus | None = None
+    """None unless the cluster or one of its members has a build."""
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -89,6 +89,7 @@ class Replica(ClusterHandle[M]):
         add_self: bool = False,
         max_voters: int | None = None,
         bootstrap_expect: int | None = None,
+        build: str | None = None,
     ) -> None:
         self._replica = AsyncReplica(
             machine,
@@ -113,6 +114,7 @@ class Replica(ClusterHandle[M]):
             unsafe_skip_founding_check=unsafe_skip_founding_check,
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,
+            build=build,
             shared=shared,
             serve=serve,
             token_file=token_file,

@@ -136,7 +136,7 @@ class Features:
                 *(words.manual_upgrade_setting, words.how_to_upgrade),
             )
         elif version > machine.version:
-            await self._runtime.submit(encode_switch(version))
+            await self._runtime.submit(self._rollout.stamp(encode_switch(version)))
 
     async def upgrade(self, timeout: float) -> str:
         """Raise the cluster to this release's level, as an operator asks. Return the obstacle, or ""."""
@@ -149,7 +149,7 @@ class Features:
         await self._runtime.barrier(timeout)
         deadline = self._clock() + min(timeout, _ANNOUNCE_SECONDS)
         while self._machine.extensions.level < level:
-            if not (obstacle := self._obstacle(level, by_operator)):
+            if not (obstacle := self.obstacle(level, by_operator)):
                 await self._runtime.submit(encode_enable(level), None, timeout)
             elif self._clock() + _POLL_SECONDS >= deadline:
                 return obstacle
@@ -171,11 +171,16 @@ class Features:
     def require_latest(self) -> int:
         """Return the cluster's level. Raises `WrongVersion` with the obstacle if it is not this release's."""
         if (level := self._machine.extensions.level) < LEVEL:
-            obstacle = self._obstacle(LEVEL, by_operator=True) or "try again"
+            obstacle = self.obstacle(LEVEL, by_operator=True) or "try again"
             raise WrongVersion(f"the features of Oarlock {RELEASES[LEVEL]} are not enabled: {obstacle}")
         return level
 
-    def _obstacle(self, needed: int, by_operator: bool) -> str:
+    def could_begin_at(self, level: int) -> bool:
+        """Whether no command has run yet, and no member is known to lack a level."""
+        return self._is_unused() and self._common_level() >= level
+
+    def obstacle(self, needed: int, by_operator: bool = False) -> str:
+        """Return what keeps the cluster from a level, or ""."""
         raft, up, older = self._runtime.raft, self._rollout.versions(), RELEASES[max(needed - 1, 1)]
         if needed > OLDEST_PEER_LEVEL:  # Several releases have the level below.
             older = f"a release before {RELEASES[needed]}"

@@ -8,15 +8,19 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 
 from oarlock.errors import Busy, IncompatibleCode, RequestTimeout
 from oarlock.host.timeouts import wait_for
 from oarlock.library.applied_commands import CommandBatch, Gap
+from oarlock.library.member.builds.router import Router
 from oarlock.library.member.reads import Reads
 from oarlock.machine.recent_commands import RecentCommands
 
 LINGER_SECONDS = 300.0
 """How long a member records after a listener's last request."""
+_GAP_SECONDS = 0.5
+"""The least time between two gaps on a member that stands by, after each of which a listener reloads."""
 
 
 class CommandFeed:
@@ -27,6 +31,7 @@ class CommandFeed:
         self._machine = reads.machine
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
+        self._gap_at = -_GAP_SECONDS
 
     def listen(self) -> RecentCommands:
         """Record the commands from now on, and return those that are recorded."""
@@ -44,8 +49,26 @@ class CommandFeed:
     async def read(self, after: int, timeout: float) -> CommandBatch:
         """Wait for the commands after an index. Raises `Stopped`."""
         with suppress(TimeoutError, RequestTimeout, Busy):  # The listener asks again.
-            return await wait_for(self._read(after, timeout), timeout)
+            here, router = partial(self._read, after), self._reads.router
+            if router is None:
+                return await wait_for(here(timeout), timeout)
+            return await wait_for(router.read(here, partial(self._next_gap, router, after), timeout), timeout)
         return CommandBatch()
+
+    async def _next_gap(self, router: Router, after: int, timeout: float) -> CommandBatch:
+        """Tell a listener whenever another build has run commands, which this one might misread."""
+        epoch = self._machine.extensions.epoch.number
+        await asyncio.sleep(self._gap_at + _GAP_SECONDS - self._loop.time())
+        if after > epoch + router.index:
+            await router.forward_barrier(timeout)
+            if after > epoch + router.index:
+                return CommandBatch(
+                    gap=Gap(epoch + router.index, f"this cluster has not reached index {after}")
+                )
+        if (change := await router.forward_next_change(max(after - epoch, 0), timeout)) is None:
+            return CommandBatch()
+        self._gap_at = self._loop.time()
+        return CommandBatch(gap=Gap(epoch + change.index, "another build executes the commands"))
 
     async def _read(self, after: int, timeout: float) -> CommandBatch:
         reads, runtime, recent = self._reads, self._reads.runtime, self.listen()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from types import MethodType
@@ -12,8 +12,9 @@ from typing import Any
 
 from oarlock.errors import RequestError, RequestTimeout, Stopped, WrongVersion
 from oarlock.host.timeouts import wait_for
-from oarlock.library.access import Decode
+from oarlock.library.access import Decode, QueryCall
 from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.member.builds.router import Router
 from oarlock.library.member.disk_limit import DiskLimit
 from oarlock.library.member.features import Features
 from oarlock.library.member.proposer import Proposer
@@ -21,7 +22,7 @@ from oarlock.library.member.reads import Reads
 from oarlock.library.member.replies import Reply, outcome_of
 from oarlock.library.member.waits import Waits
 from oarlock.library.remote.interface import interface_checksum
-from oarlock.machine import MachineAdapter
+from oarlock.machine import MachineAdapter, encode_query, prepare_query
 from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, decode_call
@@ -75,6 +76,11 @@ class Frontend:
             prefix.count(".") > 1 for prefix in commands.machines
         )
 
+    @property
+    def is_prepared(self) -> bool:
+        """Whether `prepare` has finished."""
+        return self._prepared.is_set()
+
     def is_watched(self) -> bool:
         """Whether a caller waits for a change of the state."""
         return bool(self.waits or self.reads.watchers)
@@ -97,6 +103,13 @@ class Frontend:
 
     async def wait_for_leader(self, timeout: float) -> None:
         """Wait until there is a leader, and commands are no longer held back."""
+        if (router := self.reads.router) is None:
+            return await self._wait_for_leader_here(timeout)
+        deadline = self._loop.time() + timeout
+        await router.read(self._wait_for_leader_here, router.forward_barrier, timeout)
+        await router.wait_for_first_build(deadline)
+
+    async def _wait_for_leader_here(self, timeout: float) -> None:
         deadline = self._loop.time() + timeout
         await self.reads.wait_for_leader(timeout)
         try:
@@ -120,8 +133,42 @@ class Frontend:
             if self._prepared.is_set():
                 self.proposer.open()
 
-    def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
+    def query(
+        self, question: QueryCall, timeout: float, max_staleness: float, run: Callable[[], Any] | None = None
+    ) -> Awaitable[Any]:
+        """Run a query for a caller in this process, which may pass the result of `prepare_query`."""
+        run = run or prepare_query(question.machine, question.method, question.args, question.kwargs)
+        if (router := self.reads.router) is None:
+            return self._query_here(run, max_staleness, timeout)
+        elsewhere = partial(self._forward_query, router, question, max_staleness)
+        return router.read(partial(self._query_here, run, max_staleness), elsewhere, timeout)
+
+    async def _query_here(self, run: Callable[[], Any], max_staleness: float, timeout: float) -> Any:
+        await self.reads.barrier(timeout, max_staleness)
+        return await self.reads.read_current(run, timeout, max_staleness)
+
+    async def _forward_query(
+        self, router: Router, question: QueryCall, max_staleness: float, timeout: float
+    ) -> Any:
+        call = encode_query(
+            question.machine, question.method, question.args, question.kwargs, prefix=question.prefix
+        )
+        decode = self.reads.methods.decoder(decode_call(call).name)
+        return decode(await router.forward_query(call, max_staleness, timeout))
+
+    def wait(
+        self, call: bytes, known: bytes, rationed: bool, timeout: float, writable: asyncio.Event | None = None
+    ) -> Awaitable[bytes | None]:
+        """Wait until the result of an encoded query changes: see `Waits.wait`."""
+        if (router := self.reads.router) is None:
+            return self.waits.wait(call, known, rationed, timeout, writable)
+        here = partial(self.waits.wait, call, known, rationed, writable=writable)
+        return router.read(here, partial(router.forward_wait, call, known, rationed), timeout)
+
+    def submit(self, data: bytes, decode: Decode, timeout: float, is_routed: bool = False) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""
+        if self.reads.router is not None and not is_routed:
+            return self._route(self.reads.router, data, decode, timeout)
         machine, proposer = self.machine, self.proposer
         may_need_level = self._leveled and machine.extensions.level < Since.NESTED_PARTS  # compat-level: 1
         if self._versioned or may_need_level or (self._takes_records and ENCODED_TAG in data):
@@ -132,7 +179,7 @@ class Frontend:
         elif (parts := machine.commands.original_parts) is not None and parts.replaced():
             parts.check(decode_call(data).name)
         peers = self._peers
-        if self._probing or not peers.uniform:
+        if self._probing or not (peers.uniform or self._has_build):
             if not peers.known or peers.unsure or self._probing:
                 return self._submit_later(data, decode, timeout)
             peers.check(decode_call(data))
@@ -146,8 +193,19 @@ class Frontend:
             self.runtime.propose(data, MethodType(settle, future), True, timeout)
         return future
 
+    def _route(self, router: Router, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
+        def here(call: Call, stamped: bytes, left: float) -> Awaitable[Any]:
+            return self.submit(stamped, decode, left, is_routed=True)
+
+        return router.command(decode_call(data), len(data), timeout, here, decode)
+
+    @property
+    def _has_build(self) -> bool:
+        """Whether a build is in force, so that the classes of the other members do not limit the calls."""
+        return bool(self.machine.extensions.tenure.build)
+
     async def _submit_later(self, data: bytes, decode: Decode, timeout: float) -> Any:
-        return decode(await self.send(decode_call(data), data, timeout))
+        return decode(await outcome_of(self.start_here, decode_call(data), data, timeout))
 
     async def send(self, call: Call, data: bytes, timeout: float) -> bytes:
         """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
@@ -155,7 +213,14 @@ class Frontend:
 
     def start(self, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
         """Do the same as `send` without a task, unless the command has to wait. Raises if it is refused."""
-        if self._peers.uniform and not self._probing:
+        if (router := self.reads.router) is None:
+            return self.start_here(call, data, timeout, reply)
+        here = partial(outcome_of, self.start_here)
+        reply.finish_with(partial(router.command, call, len(data), timeout, here, bytes))
+
+    def start_here(self, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
+        """Like `start`, for a command that is not to be forwarded."""
+        if (self._peers.uniform or self._has_build) and not self._probing:
             try:
                 admitted, entry = self._admit(call, data)
             except WrongVersion:
@@ -192,7 +257,7 @@ class Frontend:
                     raise
                 await self._await_version(rejection, timeout)
             else:
-                if self._probing or not peers.uniform:
+                if (self._probing or not peers.uniform) and not self._has_build:
                     peers.check(call)
                     if call.name in peers.unsure or self._probing:
                         await self._probe_in_turn(peers, call, entry, timeout)

@@ -317,7 +317,8 @@ class RemoteService(Service):
         while True:
             try:
                 await self._reach_quorum(timeout)
-                frontend.reads.check_readable()
+                if not runtime.stands_by:
+                    frontend.reads.check_readable()
                 problem = "its link to the leader is too slow" if frontend.runtime.forwards_slowly else ""
             except RequestError as error:
                 problem = "it cannot reach a quorum" if isinstance(error, RequestTimeout) else str(error)
@@ -340,11 +341,11 @@ class RemoteService(Service):
         Clients that left would send their large commands again, and make the backlog worse.
         """
         try:
-            await self.frontend.reads.barrier(timeout)
+            await self.frontend.reads.routed_barrier(timeout)
         except RequestTimeout:
             if not self.frontend.runtime.has_backlog:
                 raise
-            await self.frontend.reads.barrier(2 * timeout)
+            await self.frontend.reads.routed_barrier(2 * timeout)
 
     def _announce(self) -> None:
         runtime = self.frontend.runtime
@@ -363,7 +364,7 @@ class RemoteService(Service):
             member: url for member, url in self._urls.items() if member in runtime.configuration.ids
         }
         urls = (*self._settings.advertised, *sorted(self._urls.values()))
-        index = self.frontend.machine.applied_index
+        index = self.frontend.reads.index
         problem = self._problem or ("" if self.frontend.features.logged else "its cluster is still starting")
         history_id, epoch = logged_id(runtime.raft), self.frontend.machine.extensions.epoch
         return frame(

@@ -12,7 +12,16 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from oarlock.errors import DataLost, IncompatibleCode, RequestTimeout, Stopped, StorageError, UsageError
+from oarlock.errors import (
+    Busy,
+    DataLost,
+    IncompatibleCode,
+    RequestTimeout,
+    Stopped,
+    StorageError,
+    UsageError,
+    with_code,
+)
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.host.concurrency.loop_affinity import LoopAffinity, running_loop
 from oarlock.host.timeouts import wait_for
@@ -40,7 +49,7 @@ from oarlock.library.members import unseated
 from oarlock.library.methods import Methods
 from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_state
 from oarlock.library.source_code import code_of, source_files
-from oarlock.machine import MachineAdapter, prepare_query, run_query
+from oarlock.machine import MachineAdapter, run_query
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.commands import CommandTable
 from oarlock.machine.values.calls import decode_call
@@ -88,6 +97,11 @@ class LocalAccess(MemberAccess):
         describe: Callable[[Status], Status] = lambda status: status,
     ) -> None:
         super().__init__()
+        if assembly.build and not machine.can_snapshot:
+            raise UsageError(
+                f"build= hands the state over in a snapshot, but {machine.commands.label} has none, because "
+                f"{machine.backend.no_snapshots or '`can_snapshot` is false'}"
+            )
         self._machine = machine
         self.commands: CommandTable = machine.commands
         self.methods: Methods = Methods(machine)
@@ -159,6 +173,7 @@ class LocalAccess(MemberAccess):
                 components.safeguards.spawn(parts, partial(stop_if_cluster_has_state, runtime))
             if components.service is not None:
                 await components.service.listen(parts)
+            parts.push_async_callback(components.builds.before_stop)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime = runtime
             self._parts = parts.pop_all()
@@ -169,6 +184,7 @@ class LocalAccess(MemberAccess):
             self._machine,
             assembly.data_dir,
             auto_upgrade=assembly.auto_upgrade,
+            build=assembly.build,
             serving=assembly.serving,
             may_fork=None if assembly.policy is None else assembly.policy.fork,
         )
@@ -252,12 +268,11 @@ class LocalAccess(MemberAccess):
     async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
         run = prepare_query(question.machine, question.method, question.args, question.kwargs)
         self.running()
-        await self.frontend.reads.barrier(timeout, max_staleness)
-        return await self.frontend.reads.read_current(run, timeout, max_staleness)
+        return await self.frontend.query(question, timeout, max_staleness, run)
 
     async def wait(self, call: bytes, known: bytes, rationed: bool, timeout: float) -> bytes | None:
         self.running()
-        return await self.frontend.waits.wait(call, known, rationed, timeout)
+        return await self.frontend.wait(call, known, rationed, timeout)
 
     def peek(self, question: QueryCall, timeout: float) -> Any:
         self.working()
@@ -269,7 +284,7 @@ class LocalAccess(MemberAccess):
 
     def applied_index(self) -> int:
         self.running()
-        return self._machine.applied_index
+        return self.frontend.reads.index
 
     async def next_change(self, after: int) -> StateChange:
         self.running()
@@ -293,7 +308,9 @@ class LocalAccess(MemberAccess):
         return self.running().committed_configuration
 
     async def change_membership(self, change: Change, timeout: float) -> None:
-        await self.running().change_membership(change, timeout)
+        runtime = self.running()
+        async with self._components.builds.removing(change.remove, timeout):
+            await runtime.change_membership(change, timeout)
 
     async def transfer_leadership(self, target: NodeId, timeout: float) -> NodeId:
         return await self.running().transfer_leadership(target, timeout)
@@ -309,6 +326,8 @@ class LocalAccess(MemberAccess):
         runtime = self.running()
         await self.frontend.reads.barrier(min(timeout, self._assembly.limits.request_timeout))
         self.frontend.reads.check_readable()
+        if not self._components.machine.gate.may_snapshot:
+            raise with_code(Busy("this member stands by: ask one with the build in force"), "other_build")
         if not self._machine.can_snapshot:
             raise UsageError(
                 f"{self.commands.label} needs annotated attributes, or the methods `snapshot` and `restore`, "
@@ -330,6 +349,8 @@ class LocalAccess(MemberAccess):
             "snapshot": partial(self.snapshot, None, WRITE_SECONDS),
             "upgrade": partial(self.upgrade, seconds),
             "level": self._level,
+            "unaccepted": lambda: self._components.builds.first_unaccepted(),
+            "accept": lambda: self._components.builds.accept(seconds),
         }
 
     async def _level(self) -> int:

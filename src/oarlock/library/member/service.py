@@ -37,8 +37,9 @@ from oarlock.host.garbage import note_processed
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Access
 from oarlock.library.long_polls import too_many_waits
+from oarlock.library.member.builds.router import Router
 from oarlock.library.member.frontend import Frontend
-from oarlock.library.member.replies import Continuation
+from oarlock.library.member.replies import Continuation, Reply, outcome_of
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
@@ -109,12 +110,14 @@ class Service(ABC):
     Attributes:
         connections: The connections whose handshake was accepted.
         greeting_bytes_max, frame_bytes_max: The limits on a client's first frame, and on later ones.
+        forwards: Whether a member that stands by passes the requests on.
         should_respond: If set, it is called before each response, with the error if the request has failed.
             It returns False to drop the response, so that the client retries.
     """
 
     greeting_bytes_max: int
     frame_bytes_max: int
+    forwards = True
 
     def __init__(self, frontend: Frontend) -> None:
         self.frontend = frontend
@@ -139,9 +142,13 @@ class Service(ABC):
         """Whether the indexes that a client has seen are certainly those of the current epoch."""
         return True
 
+    def start_command(self, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
+        """Validate and replicate a command: see `Frontend.start`."""
+        self.frontend.start(call, data, timeout, reply)
+
     async def open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
         """Replicate the command that opens a session. Raises `Busy` if the client may not have another."""
-        return await self.frontend.send(call, data, timeout)
+        return await outcome_of(self.start_command, call, data, timeout)
 
     def check_backup(self) -> None:  # noqa: B027
         """Raise `UsageError` unless clients are allowed to choose the path of a backup file."""
@@ -238,6 +245,10 @@ class Connection(asyncio.Protocol):
         self._writable = asyncio.Event()
         """Is set unless the transport's buffer is full or a large response is incomplete."""
         self._writable.set()
+
+    @property
+    def _router(self) -> Router | None:
+        return self._reads.router if self._service.forwards else None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -417,7 +428,7 @@ class Connection(asyncio.Protocol):
             await self._send_failure(pending, _failure_of(error), error)
 
     def _send_result(self, pending: _Pending, outcome: bytes | Result) -> None:
-        result = outcome if isinstance(outcome, Result) else Result(outcome, self._machine.applied_index)
+        result = outcome if isinstance(outcome, Result) else Result(outcome, self._reads.index)
         response = _frame_of(pending, result)
         if self._should_respond is None or self._should_respond(None):
             self._send(pending, response)
@@ -425,7 +436,7 @@ class Connection(asyncio.Protocol):
     async def _send_failure(self, pending: _Pending, failure: Failure, error: BaseException) -> None:
         await self._drain()
         if self._should_respond is None or self._should_respond(error):
-            failure = replace(failure, index=self._machine.applied_index)
+            failure = replace(failure, index=self._reads.index)
             self._send(pending, self._failure_frame(pending.number, failure))
 
     def _failure_frame(self, number: int, failure: Failure) -> bytes:
@@ -478,7 +489,7 @@ class Connection(asyncio.Protocol):
         if must_wait or call.name == OPEN:
             self.continue_in_task(pending, partial(self._submit_in_turn, call, request, timeout))
         else:
-            self._service.frontend.start(call, request.call, timeout, pending)
+            self._service.start_command(call, request.call, timeout, pending)
 
     async def _submit_in_turn(self, call: Call, request: Submit, timeout: float) -> bytes:
         """Submit a command once this member has caught up, and after all that have arrived before it."""
@@ -499,12 +510,13 @@ class Connection(asyncio.Protocol):
             timeout = max(deadline - self._loop.time(), 0.001)
         if call.name == OPEN:
             return await self._service.open_session(self, call, request.call, timeout)
-        return await self._service.frontend.send(call, request.call, timeout)
+        return await outcome_of(self._service.start_command, call, request.call, timeout)
 
     async def _catch_up(self, after: int, timeout: float) -> None:
         """Wait until this member has applied an index. Raises `UsageError` if the cluster has lost it."""
-        if self._machine.applied_index < after:
-            await self._reads.barrier(timeout)
+        reads, is_routed = self._reads, self._router is not None
+        if (reads.index if is_routed else self._machine.applied_index) < after:
+            await (reads.routed_barrier(timeout) if is_routed else reads.barrier(timeout))
             self._check_includes(after)
 
     def _check_includes(self, after: int) -> None:
@@ -514,14 +526,32 @@ class Connection(asyncio.Protocol):
     # ---- Queries
 
     def _start_query(self, pending: _Pending, request: Query, timeout: float) -> None:
+        if self._reads.router is not None and self._service.forwards:
+            return self.continue_in_task(
+                pending, partial(self._route_query, self._reads.router, request, timeout)
+            )
+        read = self._prepare_read(request, timeout)
+        # A query must not change the context variables of the runtime, which applies the commands.
+        on_ready = partial(copy_context().run, partial(self._after_barrier, pending, read))
+        if not self._reads.start_barrier(on_ready, timeout, read.max_staleness):
+            self.continue_in_task(pending, partial(self._read_after_barrier, read))
+
+    def _prepare_read(self, request: Query, timeout: float) -> _Read:
         query = self._reads.methods.prepare_query(request.call, FRAME_BYTES_MAX)
         is_current = self._machine.applied_index >= request.after
         max_staleness = request.max_staleness if request.max_staleness > 0 and is_current else 0.0
-        read = _Read(query, timeout, max_staleness, request.max_staleness != 0, request.after)
-        # A query must not change the context variables of the runtime, which applies the commands.
-        on_ready = partial(copy_context().run, partial(self._after_barrier, pending, read))
-        if not self._reads.start_barrier(on_ready, timeout, max_staleness):
-            self.continue_in_task(pending, partial(self._read_after_barrier, read))
+        return _Read(query, timeout, max_staleness, request.max_staleness != 0, request.after)
+
+    async def _route_query(self, router: Router, request: Query, timeout: float) -> Result:
+        async def here(left: float) -> Result:
+            return await self._read_after_barrier(self._prepare_read(request, left))
+
+        async def elsewhere(left: float) -> Result:
+            await self._catch_up(request.after, left)
+            await self._drain()
+            return Result(await router.forward_query(request.call, request.max_staleness, left), router.index)
+
+        return await router.read(here, elsewhere, timeout)
 
     def _after_barrier(self, pending: _Pending, read: _Read, error: BaseException | None) -> None:
         if self._pending.get(pending.number) is not pending:
@@ -555,19 +585,18 @@ class Connection(asyncio.Protocol):
     # ---- Other requests
 
     async def _perform(self, request: _OtherRequest, timeout: float) -> bytes:
-        frontend = self._service.frontend
+        frontend, forwards = self._service.frontend, self._service.forwards
         match request:
             case Wait(call, known, rationed, after):
                 await self._catch_up(after, timeout)
-                return await frontend.waits.wait(call, known, rationed, timeout, self._writable) or b""
+                wait = frontend.wait if forwards else frontend.waits.wait
+                return await wait(call, known, rationed, timeout, self._writable) or b""
             case NextChange(after):
-                with suppress(TimeoutError):
-                    return encode(await wait_for(frontend.reads.next_change(after), timeout))
-                return b""
+                return await self._next_change(after, timeout)
             case Listen() | NextCommands():
                 return await self._service.answer_listener(request, timeout)
             case WaitForLeader(after=after):
-                await frontend.wait_for_leader(timeout)
+                await (frontend.wait_for_leader(timeout) if forwards else frontend.reads.barrier(timeout))
                 self._check_includes(after)
                 return b""
             case GetSchema():
@@ -583,6 +612,13 @@ class Connection(asyncio.Protocol):
             case GetIdleWorkers():
                 return encode(frontend.waits.idle_workers())
         return await self._administer(request, timeout)
+
+    async def _next_change(self, after: int, timeout: float) -> bytes:
+        wait = self._reads.next_change if self._service.forwards else self._reads.next_change_here
+        with suppress(TimeoutError):
+            if (change := await wait_for(wait(after), timeout)) is not None:
+                return encode(change)
+        return b""
 
     def require_admin(self) -> Access:
         if self.admin is None:

@@ -194,9 +194,13 @@ class BytesBackend(Backend):
         """
         batches = getattr(self.machine, "batches", False) is True
         pairs = [(each, _unwrapped(each) if batches else None) for each in commands]
-        for is_plain, group in groupby(pairs, lambda pair: pair[1] is not None):
-            entries, batch = zip(*group, strict=True)
-            yield from [([*entries], [*batch])] if is_plain else (([each], []) for each in entries)
+        # Neighbours with one stamp are either all executed or all void, so no batch has a void command.
+        for stamp, group in groupby(pairs, lambda pair: None if pair[1] is None else pair[1][1]):
+            entries, unwrapped = zip(*group, strict=True)
+            if stamp is None:
+                yield from (([each], []) for each in entries)
+            else:
+                yield [*entries], [command for command, _ in unwrapped]
 
     def _stage(self, command: Command, arguments: list[Any]) -> None:
         if command.index not in self._results:
@@ -229,15 +233,15 @@ class BytesBackend(Backend):
             raise StorageError(f"{where}: {type(error).__name__}: {error}") from error
 
 
-def _unwrapped(command: Command) -> Command | None:
-    """Return an entry as a `Machine` gets it, or None if it is not one of its commands or has a session."""
+def _unwrapped(command: Command) -> tuple[Command, int] | None:
+    """Return an entry as a `Machine` gets it, and its stamp; None for built-in commands and in sessions."""
     try:
         call = decode_call(command.data)
         [data] = map(_decode_bytes, call.arguments)
     except DECODE_ERRORS:
         return None
     is_plain = call.name == "apply" and not call.session
-    return Command(command.index, command.term, data, None, command.time) if is_plain else None
+    return (Command(command.index, command.term, data, None, command.time), call.tenure) if is_plain else None
 
 
 def apply_inline(machine: Machine, commands: Sequence[Command], applied_index: int) -> list[Any]:

@@ -25,6 +25,7 @@ from oarlock.machine import clock
 from oarlock.machine.built_in.cleanup import Cleanup
 from oarlock.machine.built_in.deadlines import Deadlines, FrozenDeadlines
 from oarlock.machine.built_in.lock_table import LockTable, Semaphore
+from oarlock.machine.built_in.tenure import Tenure
 from oarlock.machine.declare import StateMachine, command
 from oarlock.machine.evolution.former_names import current_name
 from oarlock.machine.levels import LEVEL, Since
@@ -77,6 +78,7 @@ class StoredExtensions(msgspec.Struct, array_like=True, frozen=True):
     """Each collection's expiring keys and their deadlines, keyed by the collection's command prefix."""
     level: int = 1
     epoch: Epoch = Epoch()
+    tenure: Tenure = Tenure()
 
 
 class PreparedExtensions(StoredExtensions, frozen=True, kw_only=True):
@@ -90,6 +92,7 @@ class Extensions(StateMachine):
 
     Attributes:
         level: The feature level: see `oarlock.machine.levels`.
+        tenure: Says which build is in force.
         deadlines: The expiry times in each collection that has used TTLs, keyed by the collection's command
             prefix, such as "cache.". Their weight is a checksum of the times.
         cleanup: Frees expired keys and cleared collections in steps.
@@ -102,6 +105,7 @@ class Extensions(StateMachine):
         self._machine = machine
         self.level = 0
         self.epoch = Epoch()
+        self.tenure = Tenure()
         self.on_epoch: Callable[[], None] = lambda: None
         self.on_abandoned: Callable[[Any], None] = lambda entry: None
         self.locks = LockTable()
@@ -186,7 +190,11 @@ class Extensions(StateMachine):
         if self.level < Since.BUILT_INS:
             return []
         frozen = {prefix: each.freeze() for prefix, each in sorted(self.deadlines.items()) if each}
-        newer = (self.level, self.epoch) if self.level >= Since.EPOCHS else ()  # compat-level: 1
+        newer: tuple[object, ...] = (
+            (self.level, self.epoch) if self.level >= Since.EPOCHS else ()
+        )  # compat-level: 1
+        if self.tenure.number:
+            newer += (self.tenure,)
         return [
             array_header(3 + len(newer)),
             *map(_encode, (self.locks.last_token, self.locks.semaphores)),
@@ -210,7 +218,7 @@ class Extensions(StateMachine):
         """Restore the locks and TTLs from a snapshot, after the state machine itself has been restored."""
         stored = stored or StoredExtensions(0, {}, {}, 0)
         self._set_level(stored.level)
-        self.epoch = stored.epoch
+        self.epoch, self.tenure = stored.epoch, stored.tenure
         self.locks.load(stored.last_token, stored.semaphores)
         for each in self.deadlines.values():
             each.abandon()

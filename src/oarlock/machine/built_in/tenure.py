@@ -1,0 +1,70 @@
+"""`Tenure`: a stretch of the log in which one build executes the application's commands.
+
+A log entry begins each tenure. Every command of the application carries the *stamp* of the tenure in which a
+member has validated it. If it is logged in a later tenure, it is *void*: no member executes it, and its
+proposer submits it again. So a build never gets a command that only another build has understood.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from oarlock.machine.built_in.sessions import MANAGEMENT
+from oarlock.machine.values.calls import Call, encode_decoded
+
+BEGIN_TENURE = "oarlock/begin_tenure"
+BEGIN_TENURE_PREFIX = b"\x92" + msgspec.msgpack.encode(BEGIN_TENURE)
+"""The first bytes of that command, by which it can be found without decoding every entry."""
+
+
+class Tenure(msgspec.Struct, array_like=True, frozen=True):
+    """Says which build is in force. This is a stored format."""
+
+    number: int = 0
+    """Counts the tenures. It is 0 in a cluster that has never had a build."""
+    build: str = ""
+    """The build in force, or "" if every member executes commands."""
+    is_paused: bool = False
+    """Whether commands wait, so that the snapshot of a member that stops has all of them."""
+    accepted_by: int = 0
+    """The member that an operator has told to execute the earlier commands again with this build, or 0."""
+
+    @property
+    def stamp(self) -> int:
+        """The `Call.tenure` of the commands that are valid in this tenure."""
+        return self.number if self.build else 0
+
+    def allows(self, build: str) -> bool:
+        """Whether a member with this build may execute the commands of this tenure."""
+        return self.build in ("", build)
+
+    def voids(self, stamp: int) -> bool:
+        """Whether a command of the application has no effect if it is logged in this tenure."""
+        return self.number > 0 and stamp != self.stamp
+
+    def is_followed_by(self, proposed: Tenure) -> bool:
+        """Whether a logged tenure takes effect. Of several that members propose at once, the first does."""
+        return proposed.number == self.number + 1
+
+
+_decode_entry = msgspec.msgpack.Decoder(tuple[str, tuple[Tenure]]).decode
+
+
+def encode_tenure(tenure: Tenure) -> bytes:
+    """Encode the command that begins a tenure."""
+    return msgspec.msgpack.encode((BEGIN_TENURE, (tenure,)))
+
+
+def decode_tenure(command: bytes) -> Tenure:
+    return _decode_entry(command)[1][0]
+
+
+def runs_application(name: str) -> bool:
+    """Whether a command runs the application's code. Those of sessions and of the built-in locks do not."""
+    return not (name.startswith("oarlock/") or name in MANAGEMENT)
+
+
+def stamped(call: Call, stamp: int) -> tuple[Call, bytes]:
+    """Return a call with a stamp, decoded and encoded."""
+    call = msgspec.structs.replace(call, tenure=stamp)
+    return call, encode_decoded(call)
