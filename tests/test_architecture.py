@@ -48,6 +48,7 @@ PURE_FILES = (
     "rpc/grpc/framing.py",
     "rpc/grpc/metadata.py",
     "rpc/grpc/status.py",
+    "library/consistency/build_rules.py",
     "library/consistency/checksum_messages.py",
     "library/consistency/code_rules.py",
     "library/consistency/replica_rules.py",

@@ -62,7 +62,8 @@ def problem_of(status: Status) -> str:
         return "this member knows no leader"
     if status.difference is not None and status.difference.wrong:
         return f"this member's data differs from the majority's: {status.difference.text}"
-    if not status.caught_up:
+    build = None if status.machine is None else status.machine.build
+    if not (status.caught_up or (build is not None and (build.stands_by or build.was_ready))):
         return "this member has not caught up since its start"
     # The etcd server keeps etcd's meaning of readiness.
     return "" if status.machine is None else _deployment_problem(status)

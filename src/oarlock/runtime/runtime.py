@@ -17,7 +17,7 @@ from oarlock.machine import Machine
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
 from oarlock.runtime.addresses import PeerAddresses
-from oarlock.runtime.applier import Applier
+from oarlock.runtime.applier import Applier, StandsBy
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents, EventHistory
 from oarlock.runtime.conditions import ConditionWaiters
@@ -169,7 +169,7 @@ class Runtime:
         self.observations = RuntimeMetrics()
         """Measurements since the start, for metrics."""
         self._events = ClusterEvents(config.id, lambda member_id: member_name(self.raft, member_id))
-        random = self._host.random
+        self.random = random = self._host.random
         self._proposals = Proposals(
             random.getrandbits(64),
             random.getrandbits(48),
@@ -470,6 +470,17 @@ class Runtime:
             await future
         finally:
             del future  # See `submit`.
+
+    async def configuration_barrier(self) -> None:
+        """Wait until this member knows all membership changes that are committed, even if it stands by."""
+        if not self.stands_by:
+            return await self.barrier()
+        future: asyncio.Future[None] = self._loop.create_future()
+        self._running().schedule()
+        self._reads.add(
+            partial(settle, future, None), self._seconds(None), self._loop.time(), needs_state=False
+        )
+        await future
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Wait without a timeout for a condition that depends only on this member's state.
@@ -825,6 +836,16 @@ class Runtime:
     def halted(self) -> OarlockError | None:
         """The error that halted this member, or None."""
         return None if self._ready_loop is None else self._applier.halted
+
+    @property
+    def stands_by(self) -> bool:
+        """Whether this member is only halted because another build executes the commands."""
+        return isinstance(self.halted, StandsBy)
+
+    @property
+    def is_faulty(self) -> bool:
+        """Whether this member is halted for any other reason."""
+        return self.halted is not None and not self.stands_by
 
     @property
     def fetching(self) -> bool:

@@ -38,6 +38,8 @@ class Step(StrEnum):
     """Learn the class of each connected member, none of which may be halted."""
     FEATURE_LEVEL = "feature_level"
     """Commit the feature level and, after a restore, the epoch."""
+    BUILD = "build"
+    """Get the state if this member's build is due, or else find a member that executes its calls."""
     CLIENTS = "clients"
     """Confirm the quorum, and accept remote clients."""
 

@@ -317,6 +317,27 @@ async def _upgrade_cluster(access: RemoteAccess) -> None:
     click.echo(f"The {features} are enabled.")
 
 
+@replica_command.command("accept-build", short_help="Go on without a build that cannot run once more.")
+@click.argument("data_dir", type=_EXISTING)
+@click.option("--yes", is_flag=True, help="Do it. Without this flag, only say what may change.")
+def _accept_build(data_dir: Path, yes: bool) -> None:
+    """Let the majority's build execute the commands that only an earlier build has executed.
+
+    This is for a cluster whose health says that a build has to run once more, if that build is lost or
+    crashes. DATA_DIR belongs to any running member. Answers that callers have got may no longer hold.
+    """
+    from oarlock.library.member.admin_requests import send_request
+
+    first = send_request(data_dir, "accept" if yes else "unaccepted", 60.0)
+    click.echo(
+        f"The new build {'executes' if yes else 'would execute'} the commands from index {first} on again. "
+        "Where it behaves differently, the state will contradict answers that callers have already got. "
+        f"`oarlock inspect DATA_DIR --from {first}` lists these commands."
+    )
+    if not yes:
+        raise Failure("nothing was changed: add --yes to go on")
+
+
 def _warn_of(data_dir: Path, request: str, timeout: float) -> None:
     """Ask the member a question, and print its objection, if any."""
     from oarlock.library.member.admin_requests import send_request

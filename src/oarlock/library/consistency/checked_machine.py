@@ -14,6 +14,7 @@ from typing import Any
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.host.pauses import activity
 from oarlock.library.backups import read_backup, write_backup
+from oarlock.library.consistency.build_gate import BuildGate
 from oarlock.library.consistency.checksum_files import (
     DIRECTORY,
     ChecksumFiles,
@@ -56,6 +57,7 @@ class CheckedMachine:
         data_dir: The data directory, which is read when the first entry is applied. None: nothing is stored.
         halted: Returns why the member has halted, or None. A halted member's state goes into no snapshot.
         is_suspect: Returns whether the state may be wrong. A snapshot could then carry it to a majority.
+        build: See `Replica`.
 
     Attributes:
         files: The checksum files, which are opened when the first entry is applied.
@@ -80,8 +82,11 @@ class CheckedMachine:
         data_dir: Path | None,
         halted: Callable[[], OarlockError | None] = lambda: None,
         is_suspect: Callable[[], bool] = lambda: False,
+        build: str = "",
     ) -> None:
         self.adapter = adapter
+        self.gate = BuildGate(adapter, build)
+        adapter.may_execute = self.gate.may_execute
         self.files: ChecksumFiles | None = None
         self.archive: Archive | None = None
         self.age_of: Callable[[Command], float | None] = lambda command: None
@@ -93,7 +98,7 @@ class CheckedMachine:
         self.same_code: range | None = None
         self.new_logic: list[str] = []
         self.has_other_code = False
-        self.warns_of_edits = True
+        self.warns_of_edits = not build
         self.is_snapshot_optional: Callable[[], bool] = lambda: False
         self.snapshot_problem = ""
         self._data_dir = data_dir
@@ -137,10 +142,16 @@ class CheckedMachine:
         for index in replay.stops:
             self._stops.setdefault(index, []).insert(0, replay.reached)
 
+    def forget_replay(self) -> None:
+        """Accept whatever the replay yields, because an operator has said so."""
+        self.open()
+        self._stops.clear()
+        self.replay = ReplayCheck(self.adapter, RecordedChecksums())
+
     @property
     def is_verified(self) -> bool:
-        """Whether the replay has ended, and this member has not halted."""
-        return self.applied_index >= self.replay.last and self.halted() is None
+        """Whether the replay has ended, and this member executes commands."""
+        return self.applied_index >= self.replay.last and self.halted() is None and self.gate.is_in_force
 
     def record(self, index: int, sums: StateSums) -> None:
         """Store the checksums of a state, for the next replay."""
@@ -201,7 +212,8 @@ class CheckedMachine:
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:
             self.open()
-        self.replay.check_meaning(commands)
+        if not self.gate.tenure.build:  # Otherwise, the calls of other builds are void, or never get here.
+            self.replay.check_meaning(commands)
         if commands and self.files is not None:
             self.files.note_date(commands, time.time(), self.age_of(commands[-1]))
         first = self.adapter.applied_index + 1
@@ -249,6 +261,8 @@ class CheckedMachine:
     def _check_capturable(self) -> None:
         if (error := self.halted()) is not None:
             raise OarlockError(f"this member applies nothing: {error}")
+        if not self.gate.may_snapshot:
+            raise OarlockError("another build is in force, whose snapshots this member fetches instead")
         if self._is_suspect():
             raise CaptureFailed("this member's state is being verified")
         if self.applied_index < self.replay.last:
@@ -284,6 +298,7 @@ class CheckedMachine:
 
     def install(self, prepared: Any, applied_index: int) -> None:
         self.adapter.install(prepared, applied_index)
+        self.gate.installed()
         for name in self.adapter.backend.changed_settings:
             _log.warning(
                 "the setting %s has changed since the snapshot was written, and the new value applies. If it "

@@ -9,12 +9,15 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from oarlock.errors import OarlockError
 from oarlock.library.access import Access
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.new_members import send_snapshots_to_new_members
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.large_captures import LargeCaptures
+from oarlock.library.member.builds.deployment import Deployment
 from oarlock.library.member.features import Features, Restored
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.listener import RemoteService
@@ -33,19 +36,20 @@ class Components:
 
     Args:
         data_dir: Where checksums and quarantined states are kept. None: nothing is stored.
-        auto_upgrade: See `Replica`.
+        auto_upgrade, build: See `Replica`.
         serving: The settings for remote clients; None if the member accepts none.
         may_fork: See `SnapshotPolicy.fork`.
         cpu_time: The clock that measures what the checksums of the state cost.
 
     Attributes:
-        rollout, frontend, safeguards: Exist once `start` has been called.
+        rollout, frontend, safeguards, builds: Exist once `start` has been called.
         service: Exists once `start` has returned, if the member accepts remote clients.
     """
 
     rollout: Rollout
     frontend: Frontend
     safeguards: Safeguards
+    builds: Deployment
 
     def __init__(
         self,
@@ -53,6 +57,7 @@ class Components:
         data_dir: Path | None,
         *,
         auto_upgrade: bool = True,
+        build: str = "",
         serving: ServeSettings | None = None,
         may_fork: bool | None = False,
         cpu_time: Callable[[], float] = time.thread_time,
@@ -63,14 +68,16 @@ class Components:
         self._may_fork = may_fork
         self._cpu_time = cpu_time
         self._runtime: Runtime | None = None
-        self.machine = CheckedMachine(adapter, data_dir, halted=self._halted, is_suspect=self._is_suspect)
+        self.machine = CheckedMachine(
+            adapter, data_dir, halted=self._halted, is_suspect=self._is_suspect, build=build
+        )
         self.service: RemoteService | None = None
 
     def _is_suspect(self) -> bool:
         return self._runtime is not None and self._runtime.raft.unverified
 
     def _halted(self) -> OarlockError | None:
-        return None if self._runtime is None else self._runtime.halted
+        return self._runtime.halted if self._runtime is not None and self._runtime.is_faulty else None
 
     async def start(
         self,
@@ -101,7 +108,9 @@ class Components:
         send_snapshots_to_new_members(runtime.raft, machine)
         trusted = asyncio.Event()
         trusted.set()
-        self.rollout = rollout = Rollout(runtime, adapter, automatic=self._auto_upgrade)
+        self.rollout = rollout = Rollout(
+            runtime, adapter, automatic=self._auto_upgrade, stamp=machine.gate.stamp
+        )
         peers = PeerCode(
             runtime,
             adapter,
@@ -122,11 +131,13 @@ class Components:
             holding=frontend.holding,
             cpu_time=self._cpu_time,
         )
+        self.builds = builds = Deployment(machine, frontend, safeguards.repair)
         # The runtime is older than everything above, so it cannot get these two as arguments.
-        runtime.machine_status = safeguards.status
+        runtime.machine_status = lambda: replace(safeguards.status(), build=builds.status())
         runtime.is_watched = frontend.is_watched
 
         await safeguards.start(parts, admin_handlers)
+        safeguards.spawn(parts, builds.run)
         safeguards.spawn(parts, frontend.prepare)
         safeguards.spawn(parts, frontend.waits.run)
         safeguards.spawn(parts, frontend.disk_limit.run)

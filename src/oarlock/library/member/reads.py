@@ -12,6 +12,7 @@ import logging
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, Stopped, UsageError
@@ -20,6 +21,7 @@ from oarlock.host.timeouts import wait_for
 from oarlock.library.changes import StateChange, change_since
 from oarlock.library.connections import disconnected_peers, secret_mismatch
 from oarlock.library.consistency.code_rules import obstacle_of
+from oarlock.library.member.builds.router import Router
 from oarlock.library.methods import Methods
 from oarlock.library.remote.messages import ROLLED_BACK
 from oarlock.machine import MachineAdapter, encode_close
@@ -34,6 +36,7 @@ _log = logging.getLogger("oarlock.library")
 _UNVERIFIED = "this member's results differ from the majority's, and its state is being verified"
 _TICK = encode_close(0)
 _RETRY_SECONDS = 0.05
+_POLL_SECONDS = 30.0
 
 
 class Reads:
@@ -56,6 +59,8 @@ class Reads:
         """Whether clients may cache results. False if the cluster's clock can be moved."""
         self.watchers = 0
         """How many callers wait in `next_change`."""
+        self.router: Router | None = None
+        """Exists once the cluster or a member has a build."""
         self.holding = False
         """Whether `barrier` waits for a halted member to resume."""
         self._ticking: asyncio.Future[BaseException | None] | None = None
@@ -66,6 +71,11 @@ class Reads:
     def time(self) -> float:
         """This member's estimate of the current cluster time, in seconds."""
         return self.runtime.cluster_time / 1000
+
+    @property
+    def index(self) -> int:
+        """The applied index, or a higher one that forwarded calls have seen."""
+        return self.machine.applied_index if self.router is None else self.router.index
 
     @property
     def age(self) -> float | None:
@@ -121,6 +131,12 @@ class Reads:
             with suppress(TimeoutError):
                 await wait_for(self._trusted.wait(), timeout)
 
+    async def routed_barrier(self, timeout: float) -> None:
+        """Like `barrier`, on the member that answers this one's queries. It raises `index`."""
+        if self.router is None:
+            return await self.barrier(timeout)
+        await self.router.read(self.barrier, self.router.forward_barrier, timeout)
+
     def start_barrier(self, on_ready: OnReady, timeout: float, max_staleness: float) -> bool:
         """Do the same as `barrier` with a callback. Return False instead if reads have to wait for more.
 
@@ -141,7 +157,7 @@ class Reads:
 
         Members only report indexes that are committed, and a barrier waits for all of those.
         """
-        if (applied := self.machine.applied_index) >= index:
+        if (applied := self.index) >= index:
             return
         error = UsageError(
             f"the cluster has lost acknowledged writes: a client has seen index {index}, but the log ends at "
@@ -224,11 +240,27 @@ class Reads:
 
     async def next_change(self, after: int) -> StateChange:
         """Wait indefinitely until the application's state has changed after a log index."""
+        while True:
+            if self.router is None:
+                change = await self.next_change_here(after)
+            else:
+                try:
+                    elsewhere = partial(self.router.forward_next_change, after)
+                    change = await self.router.read(
+                        lambda _: self.next_change_here(after), elsewhere, _POLL_SECONDS
+                    )
+                except RequestTimeout:
+                    continue
+            if change is not None:
+                return change
+
+    async def next_change_here(self, after: int) -> StateChange | None:
+        """Like `next_change`, for this member's own state. Return None if the member stands by."""
         runtime, machine = self.runtime, self.machine
 
         def changed() -> bool:
             if runtime.halted is not None:
-                return isinstance(runtime.halted, IncompatibleCode)
+                return isinstance(runtime.halted, IncompatibleCode) or runtime.stands_by
             return machine.changed_at > after
 
         while True:
@@ -237,6 +269,8 @@ class Reads:
                 await runtime.until(changed)
             finally:
                 self.watchers -= 1
+            if runtime.stands_by:
+                return None
             runtime.check_state()
             change = change_since(machine, after)
             if change.commands or change.replaced:

@@ -68,7 +68,7 @@ class Safeguards:
         self._runtime = runtime
         self._machine = machine
         self._deployment = DeploymentWatch(machine, peers, data_dir)
-        self._repair = Repair(runtime, machine.adapter, data_dir, self._deployment)
+        self.repair = Repair(runtime, machine.adapter, data_dir, self._deployment)
         self._quarantined: tuple[str, ...] = ()
         self._data_dir = data_dir
         self.tasks: list[asyncio.Task[None]] = []
@@ -78,7 +78,7 @@ class Safeguards:
         self._check = ReplicaCheck(
             runtime,
             machine,
-            self._repair,
+            self.repair,
             peers,
             self._deployment,
             trusted=trusted,
@@ -112,7 +112,7 @@ class Safeguards:
             raise refusal_of(runtime.halted, self._machine.adapter)
         await self._deployment.load()
         parts.push_async_callback(self._deployment.save)
-        tasks = [self._rollout.run, self._check.run, self._repair.serve]
+        tasks = [self._rollout.run, self._check.run, self.repair.serve]
         if self._data_dir is not None:
             tasks += [
                 self._maintain,
@@ -167,11 +167,13 @@ class Safeguards:
             while sources := self._state_sources():
                 for source in sources:
                     if self._obstacle():
-                        await self._repair.fetch_from(source, after)
+                        await self.repair.fetch_from(source, after)
 
     def _may_snapshot(self) -> bool:
         """Whether an optional snapshot is useful. One that the majority cannot read hinders a rollback."""
         adapter = self._machine.adapter
+        if not self._machine.gate.may_snapshot:
+            return False
         return adapter.snapshots_enabled and not (adapter.backend.provisional or adapter.backend.awaits_peers)
 
     async def _snapshot_in_pauses(self) -> None:
@@ -242,7 +244,7 @@ class Safeguards:
         if self._machine.files is not None:
             self._machine.files.tidy(covered)
         with suppress(OSError):
-            self._quarantined = self._repair.quarantined()
+            self._quarantined = self.repair.quarantined()
 
     def status(self) -> MachineStatus:
         machine, versions = self._machine.adapter, self._rollout.versions()
@@ -254,7 +256,7 @@ class Safeguards:
             members=versions,
             held_back_by=tuple(sorted(late)) if newest > machine.version else (),
             manual=self._rollout.manual,
-            halted=str(self._runtime.halted or ""),
+            halted=str(self._runtime.halted) if self._runtime.is_faulty else "",
             snapshot_problem=self._machine.snapshot_problem,
             quarantined=self._quarantined,
             warnings=(*self._machine.findings(), *filter(None, [self._machine.replay.problem])),

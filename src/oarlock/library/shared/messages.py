@@ -100,7 +100,7 @@ def _different_field(one: msgspec.Struct, other: msgspec.Struct) -> str:
     """Compare two structs recursively, and return the name of a field that differs, or ""."""
     for name in one.__struct_fields__:
         ours, theirs = getattr(one, name), getattr(other, name)
-        if ours == theirs:
+        if ours == theirs or name == "build":  # The workers of two builds overlap during a reload.
             continue
         if name == "fork" and {ours, theirs} == {None, True}:  # compat-peer: 0.5, whose default is True
             continue

@@ -24,6 +24,7 @@ from oarlock.library.remote.messages import frame
 from oarlock.library.shared.messages import Start, decode_start
 from oarlock.library.shared.rendezvous import remove_socket
 from oarlock.library.shared.service import SharedService
+from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.wire.framing import FrameReader
 
@@ -100,6 +101,9 @@ async def _run(
         if isinstance(machine, UsageError):
             raise machine
         settings = msgspec.structs.replace(start.greeting.settings, data_dir=directory, secrets=start.secrets)
+        if settings.build and (code := code_of(source_files(machine))) != start.greeting.code:
+            # The files have changed since the worker imported them, so this is not the build that it names.
+            settings = msgspec.structs.replace(settings, build=f"{settings.build}+{code:x}")
         access = LocalAccess(machine, settings)
         await access.start()
     except OarlockError as error:

@@ -48,6 +48,7 @@ class SharedService(Service):
         self._greeting = greeting
         self._codes: dict[Connection, int] = {}
         """The checksum of each worker's code."""
+        self._builds: dict[Connection, str] = {}
         self._early: set[Connection] = set()
         """The workers that have connected before the epoch was logged, and so may know an earlier one."""
         self._linger = LINGER_SECONDS
@@ -81,6 +82,7 @@ class SharedService(Service):
         self._greeting.check(worker)
         connection.admin = self._access
         self._codes[connection] = worker.code
+        self._builds[connection] = worker.settings.build
         if self._epoch is None:
             self._early.add(connection)
         self._timer.cancel()
@@ -92,6 +94,7 @@ class SharedService(Service):
     def closed(self, connection: Connection) -> None:
         super().closed(connection)
         self._early.discard(connection)
+        self._builds.pop(connection, None)
         if self._codes.pop(connection, None) is not None and not self._exit.is_set():
             if not self._codes:
                 self._timer = self._loop.call_later(self._linger, self._exit.set)
@@ -122,6 +125,13 @@ class SharedService(Service):
 
     def _exit_if_outdated(self) -> None:
         """Exit if this process runs outdated code, and a restart would load the code that the workers run."""
+        builds, build = set(self._builds.values()), self._greeting.settings.build
+        if builds - {build}:
+            # An old worker would start the new files under the old name, so the last one has to be gone.
+            if build not in builds:
+                _log.warning("the workers have another build, so the shared member restarts")
+                self._exit.set()
+            return
         own, codes = self._access.code, set(self._codes.values())
         # The first worker may have imported older files: for it, a new process would be no different.
         deserted = codes.isdisjoint({own, self._greeting.code})

@@ -495,6 +495,8 @@ class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Whether the arguments have tags, which count from feature level 3."""
     stable: bool = False
     """Whether the sender has seen that validators do not change the arguments."""
+    tenure: int = 0
+    """The stamp, while a build is in force: see `oarlock.machine.built_in.tenure`."""
 
 
 decode_call = msgspec.msgpack.Decoder(Call).decode
@@ -505,8 +507,10 @@ _ARRAY_OF_2, _ARRAY_OF_5 = b"\x92", b"\x95"
 def encode_decoded(call: Call) -> bytes:
     """Encode a `Call` for the log."""
     fields = msgspec.structs.astuple(call)
-    if call.tagged or call.stable:
+    if call.tenure:
         return encode_value(fields)
+    if call.tagged or call.stable:
+        return encode_value(fields[:11])
     if call.shape or call.details or call.original:
         return encode_value(fields[:9])
     return encode_value(fields[: 5 if call.defaults is None else 6])
