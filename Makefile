@@ -71,7 +71,7 @@ $(NEWEST)/.ready: $(READY)
 	rm -rf $(NEWEST)
 	micromamba create --yes --quiet --prefix $(NEWEST) --channel conda-forge python=$(NEWEST_PYTHON) pip
 	$(NEWEST)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint requirements/dev.txt \
-	  --editable . attrs hypothesis pydantic pytest pytest-asyncio pytest-timeout
+	  --editable . attrs hypothesis pydantic pytest pytest-asyncio pytest-timeout wrapt
 	@touch $@
 
 test-newest: $(NEWEST)/.ready ## Run the tests that depend most on the interpreter, on the newest Python. Needs micromamba.
