@@ -92,6 +92,28 @@ def test_a_revoked_client_cannot_resume_its_session(authority: Authority, versio
         assert server.objection(far) == REVOKED
 
 
+@pytest.mark.parametrize("objection", [REVOKED, ""])
+def test_a_session_from_the_cache_is_judged_by_its_whole_chain(authority: Authority, objection: str) -> None:
+    own = authority.issue("client")
+    revoked = replace(own, cert_file=str(authority.file)) if objection else authority.issue("other")
+    settings = replace(
+        authority.issue("server"), crl_file=str(authority.revoke(revoked)), max_version="TLS1.2"
+    )
+    server, client = server_context(settings), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE  # so it does not send the authority
+    client.load_cert_chain(own.cert_file, own.key_file)
+    session, alive = None, []
+    for is_resumed in (False, True):
+        up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+        near, far = client.wrap_bio(down, up, False, None, session), server.wrap_bio(up, down, True)
+        alive += near, far  # Before Python 3.15, freeing a connection drops its session from the cache.
+        for end in (near, far, near, far, near):
+            with contextlib.suppress(ssl.SSLWantReadError):
+                end.do_handshake()
+        session = near.session
+        assert (far.session_reused, server.objection(far)) == (is_resumed, objection)
+
+
 async def test_a_client_below_a_revoked_authority_cannot_resume_its_session(authority: Authority) -> None:
     bad = authority.issue("bad")
     revoked = authority.revoke(replace(bad, cert_file=str(authority.file)))

@@ -21,7 +21,7 @@ from oarlock.tls import pem
 from oarlock.tls.ciphers import for_openssl
 from oarlock.tls.error_messages import reason
 from oarlock.tls.names import common_name, matches_host
-from oarlock.tls.revocation import RevocationList
+from oarlock.tls.revocation import Chains, RevocationList
 from oarlock.tls.sealed import SealedContext
 
 _log = logging.getLogger(__name__)
@@ -103,6 +103,7 @@ class RenewedContext(ssl.SSLContext):
     certificates: Certificates
     _make: Callable[[], ssl.SSLContext]
     _seen: tuple[object, ...]
+    _chains: Chains
     _current: ssl.SSLContext | None = None
     _revoked: RevocationList | None = None
 
@@ -112,6 +113,7 @@ class RenewedContext(ssl.SSLContext):
         context = cls(ssl.PROTOCOL_TLS_CLIENT)
         context.certificates = certificates
         context._make = make
+        context._chains = Chains()
         context._seen = _stamps(certificates.files)
         if certificates.files:
             context._load()
@@ -125,8 +127,11 @@ class RenewedContext(ssl.SSLContext):
 
     def objection(self, connection: ssl.SSLObject) -> str:
         """Return why a client with a verified certificate is not allowed; "" if it is allowed."""
-        if self._revoked is not None and self._revoked.has(connection):
-            return "its certificate was revoked"
+        if self._revoked is not None:
+            if (serials := self._chains.serials_of(connection)) is None:
+                return "its session is too old to be resumed"
+            if self._revoked.has(serials):
+                return "its certificate was revoked"
         names, hosts = self.certificates.allowed_cn, self.certificates.allowed_hostname
         if not (names or hosts):
             return ""
@@ -189,7 +194,7 @@ def server_context(certificates: Certificates, protocols: Sequence[str] = ()) ->
         context = _create(ssl.PROTOCOL_TLS_SERVER, certificates, protocols, verifies=certificates.demanded)
         context.options |= ssl.OP_NO_RENEGOTIATION  # it costs the server more than the client
         if certificates.crl_file:
-            # Otherwise a rejected client could resume its session, which lacks the certificate chain.
+            # A ticket lacks the certificate chain, and could outlive the entry in `Chains`.
             context.options |= ssl.OP_NO_TICKET
             context.num_tickets = 0
         if certificates.demanded:

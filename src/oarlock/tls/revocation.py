@@ -6,17 +6,21 @@ an expired list must not lock out all clients.
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import re
 import ssl
+from collections import OrderedDict
+from collections.abc import Collection
 from datetime import UTC, datetime
-from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.tls import pem
 
 _log = logging.getLogger(__name__)
 _LIST = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
+_CHAINS_MAX = 20 * 1024
+"""As many as OpenSSL's cache has sessions."""
 
 
 class RevocationList:
@@ -42,15 +46,8 @@ class RevocationList:
                 *(file, f"{min(ends):%F}"),
             )
 
-    def has(self, connection: ssl.SSLObject) -> bool:
-        """Return whether any certificate in the peer's chain was revoked."""
-        # Python 3.13 has public methods, which return the certificates undecoded.
-        inner = connection._sslobj  # type: ignore[attr-defined]
-        chain = [*(inner.get_verified_chain() or ()), *(inner.get_unverified_chain() or ())]
-        certificates = [certificate.get_info() for certificate in chain]
-        if connection.session_reused:  # A session has only the certificates that the peer has sent.
-            certificates = _with_issuers(certificates, connection.context.get_ca_certs())
-        serials = {int(certificate["serialNumber"], 16) for certificate in certificates}
+    def has(self, serials: Collection[int]) -> bool:
+        """Return whether any of these serial numbers was revoked."""
         return any(
             found.get_revoked_certificate_by_serial_number(serial) is not None
             for found in self._lists
@@ -58,8 +55,26 @@ class RevocationList:
         )
 
 
-def _with_issuers(chain: list[dict[str, Any]], trusted: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return a chain of decoded certificates, with the trusted authorities above it."""
-    issuers = {certificate["issuer"] for certificate in chain}
-    missing = [each for each in trusted if each["subject"] in issuers and each not in chain]
-    return _with_issuers(chain + missing, trusted) if missing else chain
+class Chains:
+    """The certificate chains of recent clients, which a resumed session lacks.
+
+    TLS 1.2 resumes sessions from the server's cache even without tickets, and `ssl` cannot turn that off.
+    """
+
+    def __init__(self) -> None:
+        self._serials: OrderedDict[bytes, tuple[int, ...]] = OrderedDict()
+
+    def serials_of(self, connection: ssl.SSLObject) -> tuple[int, ...] | None:
+        """Return the serial numbers in the peer's chain, or None if it is no longer known."""
+        client = hashlib.sha256(connection.getpeercert(binary_form=True) or b"").digest()
+        if connection.session_reused:
+            return self._serials.get(client)
+        # Python 3.13 has public methods, which return the certificates undecoded.
+        inner = connection._sslobj  # type: ignore[attr-defined]
+        chain = [*(inner.get_verified_chain() or ()), *(inner.get_unverified_chain() or ())]
+        serials = tuple(int(certificate.get_info()["serialNumber"], 16) for certificate in chain)
+        self._serials[client] = serials
+        self._serials.move_to_end(client)
+        if len(self._serials) > _CHAINS_MAX:
+            self._serials.popitem(last=False)
+        return serials
