@@ -4,7 +4,6 @@ import asyncio
 import random
 import threading
 import time
-from asyncio import ensure_future
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -106,6 +105,8 @@ async def test_a_function_that_calls_asyncio_runs_on_the_loop(alone):
         return asyncio.create_task(asyncio.sleep(0, 5))
 
     def imported(_):
+        from asyncio import ensure_future
+
         return ensure_future(asyncio.sleep(0, 5))
 
     def executor(_):
@@ -113,8 +114,11 @@ async def test_a_function_that_calls_asyncio_runs_on_the_loop(alone):
 
     for job in (qualified, imported, executor):
         assert await alone.leadership().run(job) == 5
-    thread = await alone.leadership().run(lambda _: loop.create_task(asyncio.sleep(0, threading.get_ident())))
-    assert thread == threading.get_ident()
+
+    def on_a_loop(_):
+        return loop.create_task(asyncio.sleep(0, threading.get_ident()), name="job")
+
+    assert await alone.leadership().run(on_a_loop) == threading.get_ident()
 
 
 class Board(oarlock.StateMachine):
@@ -147,11 +151,12 @@ async def test_a_blocking_job_may_submit_a_command_with_a_name_from_asyncio(team
         unbound,
         bound,
         lambda _: submit(Board.create_task),
+        lambda _: submit(board.create_task),
         lambda _: wait(asyncio.run_coroutine_threadsafe(replica.submit(board.create_task), loop)),
     ]
     place = {"name": "a", "data_dir": None, "initial_cluster": {"a": team.peers["a"]}}
     async with oarlock.Replica(board, **place, request_timeout=PATIENCE) as replica:
-        assert [await recipe(replica).run(job) for job in jobs] == [1, 2, 3, 4]
+        assert [await recipe(replica).run(job) for job in jobs] == [1, 2, 3, 4, 5]
 
 
 @pytest.mark.parametrize("recipe", RECIPES)

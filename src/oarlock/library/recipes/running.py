@@ -9,8 +9,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from types import FunctionType
-from typing import Any, cast
+from typing import Any
 
 from oarlock.errors import (
     Busy,
@@ -58,22 +57,16 @@ def _belongs_on_loop(job: Callable[..., Any]) -> bool:
     code = getattr(job, "__code__", None)
     if code is None or _NEEDING_THE_LOOP.isdisjoint(code.co_names):
         return False
+    if code.co_name != "<lambda>" and "asyncio" not in code.co_names:
+        return False
     # Few jobs get this far, and a client starts sooner without the analysis.
-    from oarlock.machine.snapshots.uses import attributes_of, loads_of
+    from oarlock.machine.snapshots.uses import attributes_of, passed_attributes
 
-    if attributes_of(code, "asyncio") & {*_NEEDING_THE_LOOP, "get_event_loop"}:
+    if attributes_of(code, "asyncio") & _NEEDING_THE_LOOP:
         return True
     # The application may use these names, too: a blocking job may submit `Board.create_task`.
-    values = list(loads_of(cast(FunctionType, job), _NEEDING_THE_LOOP))
-    if any(map(_is_from_asyncio, values)):
-        return "run_until_complete" not in code.co_names
-    # In a lambda, the unknown owner of such a method is usually a loop or a task group.
-    waits_for_loop = "run_coroutine_threadsafe" in code.co_names
-    return code.co_name == "<lambda>" and None in values and not waits_for_loop
-
-
-def _is_from_asyncio(function: object) -> bool:
-    return str(getattr(function, "__module__", "")).partition(".")[0] in ("asyncio", "_asyncio")
+    called = _NEEDING_THE_LOOP.intersection(code.co_names) - passed_attributes(code)
+    return bool(called) and "run_coroutine_threadsafe" not in code.co_names
 
 
 async def _call_in_thread(function: Callable[[], Any], on_cancel: Callable[[], None]) -> Any:

@@ -105,12 +105,17 @@ def names_in(code: CodeType) -> set[str]:
     return names
 
 
-def loads_of(function: FunctionType, names: Container[str]) -> Iterator[Any]:
-    """Yield the value of each global or attribute with one of these names, or None where it is unknown."""
-    steps = _steps_of(function.__code__)
-    for number, step in enumerate(steps):
-        if step.opname in _LOADS and step.argval in names:
-            yield _global_value(_Place(steps, number), function.__globals__)
+def passed_attributes(code: CodeType) -> set[str]:
+    """Return the attributes that a function loads but never calls, such as `add` in `submit(Counter.add)`."""
+    steps = _steps_of(code)
+    calls = {_start_of(step) for step in steps if step.opname.startswith("CALL")}
+    loads = [step for step in steps if step.opname in _ATTRIBUTE_LOADS]
+    # In the source, a call begins where its function begins.
+    return {step.argval for step in loads} - {step.argval for step in loads if _start_of(step) in calls}
+
+
+def _start_of(step: dis.Instruction) -> tuple[int | None, int | None] | None:
+    return None if step.positions is None else (step.positions.lineno, step.positions.col_offset)
 
 
 def attributes_of(code: CodeType, variable: str) -> set[str]:
