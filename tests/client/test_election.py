@@ -86,9 +86,11 @@ async def test_a_job_that_cannot_reach_the_cluster_begins_again(member: SingleMe
         calls += 1
         if calls == 1:
             member.replica.failure = NotLeader()
-            asyncio.get_running_loop().call_later(0.5, setattr, member.replica, "failure", None)
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(client.put("k", "v"))
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(client.put("k", "v"))
+        finally:
+            member.replica.failure = None
         return "done"
 
     async with Client(member.endpoint, timeout=0.2) as client, asyncio.timeout(PATIENCE):

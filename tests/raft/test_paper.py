@@ -36,7 +36,7 @@ from oarlock.raft.messages import (
 )
 from oarlock.raft.raft import Raft
 from oarlock.raft.roles import Role
-from oarlock.raft.types import Configuration, Entry, EntryKind, HardState
+from oarlock.raft.types import Change, Configuration, Entry, EntryKind, HardState
 from tests.raft.alone import core, elected, established, reads, sent
 from tests.raft.dissertation import RULES
 from tests.raft.stage import Stage
@@ -603,11 +603,20 @@ def test_6_4_at_a_new_leader_reads_wait_for_the_first_commit_of_its_term() -> No
     assert reads(raft) == [(7, 3)]
 
 
+def changing(change, size):
+    """Return an established leader that has appended a membership change."""
+    raft = established(size=size)
+    raft.change_membership(change, raft.now)
+    return raft
+
+
 @pytest.mark.parametrize(
     ("leader", "term", "at_once"),
     [
         pytest.param(established, 2, True, id="three voters"),
         pytest.param(established, 1, False, id="an earlier term"),
+        pytest.param(lambda: changing(Change(remove=(4, 5)), 5), 2, False, id="joint"),
+        pytest.param(lambda: changing(Change(remove=(1,)), 3), 2, False, id="a removed leader"),
         pytest.param(elected, 2, False, id="before the first commit"),
         pytest.param(lambda: established(size=4), 2, False, id="four voters"),
         pytest.param(

@@ -128,7 +128,7 @@ class AppendEntriesReply(_Message, frozen=True, tag=6):
 class ReadIndex(_Message, frozen=True, tag=7):
     """Asks the leader for the index that a linearizable read has to wait for (dissertation 6.4).
 
-    The leader replies with its commit index once a round of AppendEntries has confirmed its leadership. The
+    The leader replies with its commit index once a quorum has confirmed its leadership: see `reads`. The
     sender serves the read when it has applied that index.
     """
 

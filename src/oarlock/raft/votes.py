@@ -27,7 +27,7 @@ def request_vote(raft: Raft, message: RequestVote) -> None:
 
 
 def log_is_behind(raft: Raft, message: PreVote | RequestVote) -> bool:
-    """Whether the candidate's log is less up-to-date than this member's."""
+    """Whether the candidate's log is less up-to-date than this member's (the election restriction, 3.6.1)."""
     return not raft.log.up_to_date(message.last_log_index, message.last_log_term)
 
 
