@@ -49,7 +49,9 @@ async def expire_orders(replica: oarlock.Replica[Shop]) -> None:
             while await replica.query(Shop.overdue, now()):
                 await replica.submit(Shop.expire, now())
         except oarlock.CommandFailed:
-            raise  # This is a bug, which another attempt could make worse.
+            # This is a bug, which another attempt could make worse. Raising it would end every server.
+            log.exception("orders no longer expire")
+            return
         except oarlock.RequestError as error:
             log.warning("cannot expire orders now: %s", error)
         await asyncio.sleep(1)
