@@ -195,7 +195,7 @@ def test_imports_point_down(path: Path) -> None:
             continue
         if (
             target == ""
-            and package in {"cli", "lab", "library/remote", "server"}
+            and package in {"cli", "lab", "library/remote", "rpc/grpc", "server"}
             and parts[1].startswith("__")
         ):
             continue  # the version number
