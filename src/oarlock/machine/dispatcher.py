@@ -427,13 +427,8 @@ class MachineAdapter:
             if command.time > sessions.now:
                 self._advance(command)  # before decoding, because a model's validator may read the clock
             request = command.request
-<<<<<<< Updated upstream
-            usual = None if is_observed or type(request) is Call else decode_usual(command.data)
-            if usual is None or (parts is not None and parts.replaced_part_of(usual[0].name)):
-=======
             usual = decode_usual(command.data) if may_inline and type(request) is not Call else None
-            if usual is None:
->>>>>>> Stashed changes
+            if usual is None or (parts is not None and parts.replaced_part_of(usual[0].name)):
                 level = self.extensions.level
                 results.append(self._apply_one(command))
                 may_inline = may_inline and not self.extensions.tenure.build
@@ -487,7 +482,6 @@ class MachineAdapter:
         except (RequestError, UsageError) as error:
             return self._as_result(error, command)
 
-<<<<<<< Updated upstream
     def _check_part(self, call: Call) -> None:  # compat-level: 3
         """Raise `UsageError` instead of acknowledging a command that has run on a replaced part.
 
@@ -496,7 +490,7 @@ class MachineAdapter:
         parts = self.commands.original_parts
         if parts is not None and self.extensions.level < Since.CURRENT_PARTS:
             parts.check_applied(call.name)
-=======
+
     def _check_tenure(self, call: Call, command: Command) -> None:
         """Raise `Busy` if a command is void, or `IncompatibleCode` if it is for another build."""
         tenure = self.extensions.tenure
@@ -514,7 +508,6 @@ class MachineAdapter:
         if before.is_followed_by(proposed):
             self.extensions.tenure = proposed
             self.on_tenure(before, command.index)
->>>>>>> Stashed changes
 
     def _as_result(self, error: Exception, command: Command) -> Exception:
         """Return an exception as a result, with tracebacks only if a `StateMachine`'s caller can see them."""

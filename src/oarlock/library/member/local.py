@@ -49,7 +49,7 @@ from oarlock.library.members import unseated
 from oarlock.library.methods import Methods
 from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_state
 from oarlock.library.source_code import code_of, source_files
-from oarlock.machine import MachineAdapter, run_query
+from oarlock.machine import MachineAdapter, prepare_query, run_query
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.commands import CommandTable
 from oarlock.machine.values.calls import decode_call
