@@ -51,7 +51,33 @@ FaultKind = Literal[
 ]
 _COMING_AND_GOING: tuple[FaultKind, ...] = ("add_self", "leave")
 KINDS: tuple[FaultKind, ...] = tuple(kind for kind in get_args(FaultKind) if kind not in _COMING_AND_GOING)
-"""The kinds that any seed can draw. Only every fourth seed draws the others: see `_with_fleet`."""
+"""The kinds that any seed can draw. Only every fourth seed draws the others: see `_with_newcomers`."""
+
+FLEET = "fleet"
+"""The workload whose members have `bootstrap_expect`. Every eighth seed draws it."""
+Operation = Literal[
+    "bad_release",
+    "crash_founding",
+    "move",
+    "blue_green",
+    "scale",
+    "full_stop",
+    "lose_two",
+    "replace",
+    "wipe",
+    "former_volume",
+    "retire",
+]
+"""The further kinds of faults of that workload: see `oarlock.sim.engine.orchestrator`."""
+FOUNDING_FAULTS: tuple[Operation, ...] = ("bad_release", "crash_founding")
+_IN_ANY_FLEET: tuple[FaultKind | Operation, ...] = (
+    *("blue_green", "blue_green", "scale", "lose_two", "replace", "wipe", "retire"),
+    *("pause", "isolate", "one_way", "lossy", "transfer"),
+)
+_IN_FLEET_WITH_DISKS: tuple[FaultKind | Operation, ...] = (
+    *("move", "move", "move", "full_stop", "former_volume"),
+    *("kill", "power", "slow_disk", "full_disk", "sync_error"),
+)
 
 Accident = Literal["late_volumes", "rewind", "restore", "force_flag", "poison", "store_damage"]
 ACCIDENTS: tuple[Accident, ...] = get_args(Accident)
@@ -68,7 +94,7 @@ PROCEDURES: tuple[Procedure, ...] = get_args(Procedure)
 _RECIPES = {6: "recipes", 14: "named"}
 """The workloads with remote clients, by seed modulo 16. A fixed rule leaves the other seeds' plans alone."""
 _WITHOUT_RECIPES = ("kv", "etcd", "sessions")
-DRAWN_WORKLOADS = (*_WITHOUT_RECIPES, *_RECIPES.values())
+DRAWN_WORKLOADS = (*_WITHOUT_RECIPES, *_RECIPES.values(), FLEET)
 """The workloads that some seeds select."""
 
 DivergenceKind = Literal["extra_lock", "lost_locks", "extra_key", "wrong_count"]
@@ -108,7 +134,7 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
 
     at: Seconds
     """Seconds from the start of the run."""
-    kind: FaultKind
+    kind: FaultKind | Operation
     targets: tuple[str, ...] = ()
     """Hosts, `LEADER` or `NEWCOMER`."""
     seconds: Seconds = 0.0
@@ -200,11 +226,15 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     """The number of voters at which members that add themselves stay learners."""
     without_disk: tuple[int, ...] = ()
     """The numbers of the machines whose members have no disk, unless the operator adds them. Workloads with
-    a key-value store ignore it."""
+    a key-value store ignore it. In a fleet, any number means all machines."""
     all_add_self: bool = False
     """Whether the initial members have `add_self`, too."""
     archive: ArchiveBudget | None = None
     """None if the members keep no archive, like the server."""
+    bootstrap_expect: Annotated[int, Meta(ge=3, le=7)] = 3
+    """How many members found the cluster, in a fleet."""
+    dns_lag: Seconds = 0.0
+    """The greatest age of an answer from DNS, in a fleet."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -226,13 +256,15 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 def draw(seed: int, *, workload: str | None = None) -> Plan:
     """Generate the random parameters and fault schedule for a seed."""
+    if workload == FLEET or (workload is None and seed % 8 == 2):
+        return _draw_fleet(seed)
     plan = _draw_plan(seed, workload or _RECIPES.get(seed % 16))
     if workload is None and plan.parameters.workload not in ("kv", "etcd"):
         plan = _with_archive(plan, random.Random(f"{seed}/plan/archive"))
     if workload is None and seed % 5 == 4:
         plan = _with_pauses(plan, random.Random(f"{seed}/plan/pauses"))
     if workload is None and seed % 4 == 3:  # a fixed rule leaves the other seeds' plans alone
-        return _with_fleet(plan, random.Random(f"{seed}/plan/fleet"))
+        return _with_newcomers(plan, random.Random(f"{seed}/plan/fleet"))
     return plan
 
 
@@ -255,7 +287,7 @@ def _with_pauses(plan: Plan, rng: random.Random) -> Plan:
     return msgspec.structs.replace(plan, parameters=parameters, faults=faults)
 
 
-def _with_fleet(plan: Plan, rng: random.Random) -> Plan:
+def _with_newcomers(plan: Plan, rng: random.Random) -> Plan:
     """Add members that add themselves, that leave, and that have no disk."""
     parameters, seconds = plan.parameters, plan.parameters.safety_seconds
     parameters = msgspec.structs.replace(parameters, max_voters=parameters.members + rng.choice((0, 1, 1, 2)))
@@ -281,6 +313,42 @@ def _with_fleet(plan: Plan, rng: random.Random) -> Plan:
         )
         faults = tuple(msgspec.structs.replace(fault, at=fault.at + CLAIM_SECONDS) for fault in faults)
     return msgspec.structs.replace(plan, parameters=parameters, faults=faults, accident=accident)
+
+
+def _draw_fleet(seed: int) -> Plan:
+    """Draw what an orchestrator does. That takes minutes, so the clients and the heartbeats are slow."""
+    rng, usual = random.Random(f"{seed}/plan/orchestrator"), _draw_plan(seed, FLEET).parameters
+    expected, has_disks = rng.choice((3, 3, 3, 3, 3, 5)), rng.random() < 0.85
+    parameters = msgspec.structs.replace(
+        usual,
+        members=expected + rng.choice((0, 0, 1, 2)),
+        bootstrap_expect=expected,
+        max_voters=rng.choice((expected, expected, 5)),
+        without_disk=() if has_disks else (1,),
+        dns_lag=rng.choice((0.0, 1.0, 5.0)),
+        clients=2,
+        think_seconds=3.0,
+        request_timeout=5.0,
+        election_timeout=1.0,
+        heartbeat_interval=0.2,
+        pause_tolerance=rng.choice((0.0, 6.0, 6.0)),
+        large_command_timeouts=0.0,
+        link=LinkQuality(usual.link.latency, usual.link.jitter),
+    )
+    names = [f"n{number}" for number in range(1, parameters.members + 1)]
+
+    def fault(time: float, kind: FaultKind | Operation) -> Fault:
+        some = tuple(sorted(rng.sample(names, rng.choice((1, 2, 2, len(names))))))
+        targets = (LEADER,) if rng.random() < 0.2 else some
+        return Fault(time, kind, targets, rng.choice((0.2, 3.0, 8.0, 40.0)), rng.random())
+
+    kinds = _IN_ANY_FLEET + (_IN_FLEET_WITH_DISKS if has_disks else ())
+    seconds = parameters.safety_seconds
+    times = sorted(rng.uniform(0.0, seconds) for _ in range(round(seconds / 2)))
+    faults = [fault(time, rng.choice(kinds)) for time in times]
+    if rng.random() < 0.8:
+        faults.insert(0, fault(0.0, "bad_release" if has_disks and rng.random() < 0.25 else "crash_founding"))
+    return Plan(seed=seed, parameters=parameters, faults=tuple(faults))
 
 
 def _draw_plan(seed: int, workload: str | None) -> Plan:

@@ -2,7 +2,8 @@
 
 **Safety phase.** Clients send requests while the scheduled faults are injected. In the safety phase, the
 cluster need not make progress, but every event is checked against the safety properties. With remote
-clients, the state of single members is damaged too, and has to be repaired.
+clients, the state of single members is damaged too, and has to be repaired. In the workload `fleet`, an
+orchestrator also deploys the members, and requires progress after each of its operations.
 
 **Liveness phase.** All faults end, and all members that can start are started. Within a time limit, a leader
 must be elected, every member must apply all committed entries, and requests must succeed. In runs with
@@ -19,13 +20,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, cast, get_args
 
 import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.runtime.startup import Step
 from oarlock.sim.checks.checkers import Checkers
+from oarlock.sim.checks.fleet import count_changes
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.checks.large_command import LargeCommandCheck
 from oarlock.sim.checks.pauses import PauseCheck
@@ -33,13 +35,15 @@ from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.context import Observer, SimContext
 from oarlock.sim.engine.event_log import NOBODY, EventLog
 from oarlock.sim.engine.faults import LARGE_BYTES, Faults
+from oarlock.sim.engine.fleet import Fleet
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.network import Network
 from oarlock.sim.engine.operator import VOTERS_MIN
+from oarlock.sim.engine.orchestrator import Orchestrator
 from oarlock.sim.engine.scratch import ScratchDirectory
 from oarlock.sim.engine.world import Livelock, World
-from oarlock.sim.plan import DIVERGENCES_OF, DivergenceKind, Plan
+from oarlock.sim.plan import DIVERGENCES_OF, FLEET, DivergenceKind, Operation, Plan
 from oarlock.sim.workloads.sessions import SessionsWorkload
 from oarlock.sim.workloads.workload import CLIENTS, Client, Workload, serving
 
@@ -80,6 +84,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "kv": _kv,
     "etcd": _etcd,
     "sessions": SessionsWorkload,
+    FLEET: SessionsWorkload,
     "recipes": _recipes,
     "safeguards": _safeguards,
     "named": lambda: _recipes(named=True),
@@ -111,6 +116,8 @@ class Report(msgspec.Struct, frozen=True):
     """HTML page that visualizes a linearizability violation."""
     repairs: tuple[DivergenceKind, ...] = ()
     """The divergences of the plan that the consistency check has found and repaired."""
+    fleet: dict[str, int] = {}
+    """How many foundings, moves, evictions and passed votes a fleet has had."""
 
     @property
     def passed(self) -> bool:
@@ -170,6 +177,9 @@ class Simulation:
         for divergence in self.plan.divergences:
             if divergence.kind not in DIVERGENCES_OF.get(workload, ()):
                 raise UsageError(f"the workload `{workload}` cannot have the divergence {divergence.kind}")
+        for fault in self.plan.faults:
+            if workload != FLEET and fault.kind in get_args(Operation):
+                raise UsageError(f"only the workload `{FLEET}` can have the fault {fault.kind}")
         with ScratchDirectory() as directory:
             return self._run(Path(directory))
 
@@ -183,7 +193,7 @@ class Simulation:
         observer = self.checkers if self._observe is None else self._observe(self.checkers)
         serve, make_machine = serving(self._workload), self._workload.make_machine
         setting = SimContext(world, network, parameters, directory, make_machine, serve, observer, self._fail)
-        self.cluster = cluster = Cluster(setting)
+        self.cluster = cluster = Fleet(setting) if parameters.workload == FLEET else Cluster(setting)
         try:
             self._safety(cluster)
             self._liveness(cluster)
@@ -204,22 +214,29 @@ class Simulation:
     # ---- Phases
 
     def _safety(self, cluster: Cluster) -> None:
-        parameters = self.plan.parameters
         self._begin("safety")
+        if isinstance(cluster, Fleet):
+            self._faults = Faults(cluster, ())
+            self._start_clients(cluster)
+            Orchestrator(cluster, self._faults, self._end_with, self._run_until).run(self.plan.faults)
+            return
         for member in cluster.members.values():
             member.start()
         self._faults = Faults(cluster, self.plan.faults, self._large_command)
+        self._start_clients(cluster)
+        self._run_until(lambda: False, self.plan.parameters.safety_seconds)
+
+    def _start_clients(self, cluster: Cluster) -> None:
         host = cluster.network.host(CLIENTS)
         host.process = self._client_loop = ProcessLoop(  # type: ignore[abstract]
             self.world, CLIENTS, job_seconds=lambda: 0.0, on_error=self._client_error
         )
-        for number in range(parameters.clients):
+        for number in range(self.plan.parameters.clients):
             client = Client(cluster, self.recorder, number)
             self._clients.append(client)
             self._task(self._workload.client(client))
         if self.plan.divergences:
             self._divergences(cluster)
-        self._run_until(lambda: False, parameters.safety_seconds)
 
     def _divergences(self, cluster: Cluster) -> None:
         from oarlock.sim.workloads.recipes.divergences import Divergences
@@ -424,4 +441,10 @@ class Simulation:
             undecided=self._judgement.undecided,
             page=self._judgement.page,
             repairs=tuple(self._repairs),
+            fleet=self._fleet_counts(),
         )
+
+    def _fleet_counts(self) -> dict[str, int]:
+        if not isinstance(self.cluster, Fleet):
+            return {}
+        return {"foundings": len(self.cluster.founded), **count_changes(self.checkers.logs.committed)}

@@ -203,7 +203,11 @@ class _SimulationBatch:
         tally = self._progress.tally
         if self.interrupted:
             click.echo("interrupted: unfinished seeds are not counted")
-        for title, kinds in (("accidents", tally.accidents), ("repairs", tally.repairs)):
+        for title, kinds in (
+            ("accidents", tally.accidents),
+            ("repairs", tally.repairs),
+            ("fleets", tally.fleet),
+        ):
             if counts := ", ".join(f"{kind} {number:,}" for kind, number in sorted(kinds.items())):
                 click.echo(f"{title}: {counts}")
         click.echo(self._progress.account())

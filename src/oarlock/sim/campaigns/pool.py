@@ -186,6 +186,8 @@ class CampaignStats(msgspec.Struct):
     """Number of simulations for each kind of correlated failure or procedure: see `oarlock.sim.plan`."""
     repairs: dict[str, int] = {}
     """Number of repairs while remote clients held locks, for each kind of divergence."""
+    fleet: dict[str, int] = {}
+    """The sums of `Report.fleet`."""
 
     @property
     def done(self) -> int:
@@ -203,6 +205,8 @@ class CampaignStats(msgspec.Struct):
             self.calls += outcome.report.calls
             for repaired in outcome.report.repairs:
                 self.repairs[repaired] = self.repairs.get(repaired, 0) + 1
+            for what, number in outcome.report.fleet.items():
+                self.fleet[what] = self.fleet.get(what, 0) + number
             if outcome.report.phase == "accident":
                 plan = outcome.plan
                 for kind in [plan.accident] if plan.accident else dict.fromkeys(plan.procedures):

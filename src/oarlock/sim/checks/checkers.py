@@ -26,10 +26,12 @@ from oarlock.raft.invariants import CoreState, check, check_step
 from oarlock.sim.checks.archive import ArchiveChecker
 from oarlock.sim.checks.clock import ClockChecker
 from oarlock.sim.checks.durability import DurabilityChecker
+from oarlock.sim.checks.fleet import loses_needed_voter
 from oarlock.sim.checks.logs import LogChecker
 from oarlock.sim.checks.machines import MachineChecker, ObservedMachine
 from oarlock.sim.checks.reads import ReadChecker
 from oarlock.sim.engine.event_log import EventLog
+from oarlock.sim.plan import FLEET
 
 if TYPE_CHECKING:
     from oarlock.sim.engine.member import SimMember
@@ -193,6 +195,10 @@ class Checkers:
         member.log("config", f"at {event.index}: {text}")
 
     def _check_voter_limit(self, leader: SimMember, before: Configuration, after: Configuration) -> None:
+        if leader.parameters.workload == FLEET:  # It heals by exceeding the limit for a moment.
+            if loses_needed_voter(before, after, leader.parameters.bootstrap_expect):
+                self._on_violation(f"membership: {leader.label} lets the number of voters fall")
+            return
         limit = leader.parameters.max_voters
         for voter in after.voters:
             if has_added_itself(voter) and voter in before.learners and len(after.voters) > limit:

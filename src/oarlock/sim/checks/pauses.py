@@ -46,7 +46,7 @@ class PauseCheck(HealthyClusterCheck):
         others = [each for each in cluster.participants() if each is not leader]
         cores = [each.runtime.raft for each in others if each.runtime is not None]
         voters = [raft for raft in cores if raft.may_stand()]
-        links = [(each.name, leader.name) for each in others] if is_cut_off else []
+        links = [(each.host.name, leader.host.name) for each in others] if is_cut_off else []
         seconds = _NOTICE_TIMEOUTS * self._timeout + (0 if is_cut_off else cluster.parameters.pause_tolerance)
         _pause(leader)
         for link in links:

@@ -24,6 +24,9 @@ class Cluster:
         self.members: dict[str, SimMember] = {}
         """All members that have ever existed, by name."""
         self._context = context
+        self._add_initial_members()
+
+    def _add_initial_members(self) -> None:
         numbers = range(1, self.parameters.members + 1)
         members = tuple(Member(number, f"n{number}", (url_of(f"n{number}"),)) for number in numbers)
         initial = Configuration(voters=tuple(numbers), members=members)

@@ -39,6 +39,8 @@ leave          the first target leaves; with an amount above 0.5, it is then res
 A member whose data is lost, stale or corrupt rejoins with a new ID, and is unavailable until then. The faults
 that damage data (`rot`, `lose_data` and `old_copy`) are therefore injected only if a majority of the voters
 remains intact. So are `leave`, and the crash of a member without a disk.
+
+`oarlock.sim.engine.orchestrator` has the further kinds of the workload `fleet`.
 """
 
 from __future__ import annotations
@@ -79,7 +81,7 @@ _LAST_RECORD_BELOW = 0.2
 _SECOND_HALF = 0.5
 _JOIN_SECONDS = 5.0
 _FREE_SEGMENTS = 4
-_START_OPERATIONS = 45
+START_OPERATIONS = 45
 """Typical number of file operations during startup."""
 
 _End = Callable[[], None] | None
@@ -106,9 +108,11 @@ class Faults:
             cluster.world.at(fault.at, partial(self._begin, fault))
 
     def _begin(self, fault: Fault) -> None:
-        if self.over:
-            return
-        members = self._targets(fault)
+        if not self.over:
+            self.inject(fault, self._targets(fault))
+
+    def inject(self, fault: Fault, members: list[SimMember]) -> None:
+        """Begin a fault of these members now, and schedule its end."""
         # A fault that targets the leader hits no member while there is none.
         names = " ".join(member.name for member in members) or ("nobody" if fault.targets else "all links")
         self._cluster.world.note(
@@ -168,7 +172,7 @@ class Faults:
             else:
                 member.kill(power=fault.kind == "power")
         excess = (fault.amount - _CRASH_AT_START_ABOVE) / (1 - _CRASH_AT_START_ABOVE)
-        fuse = int(excess * _START_OPERATIONS) if excess > 0 else None
+        fuse = int(excess * START_OPERATIONS) if excess > 0 else None
         return _later(lambda member: member.start(fuse=fuse), crashed)
 
     def _add_self(self, cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
@@ -177,7 +181,7 @@ class Faults:
         newcomers = [cluster.add_newcomer(seed) for seed in members[:1] * count]
         for member in newcomers:
             is_hit = member is newcomers[0] and fault.amount > _SECOND_HALF
-            member.start(fuse=rng.randrange(_START_OPERATIONS) if is_hit else None)
+            member.start(fuse=rng.randrange(START_OPERATIONS) if is_hit else None)
             cluster.world.after(_JOIN_SECONDS, _give_all_addresses, member)
         return None
 
@@ -285,7 +289,7 @@ def _pause(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
 
 
 def _cut(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
-    names = [member.name for member in members]
+    names = [member.host.name for member in members]
     if fault.kind == "one_way":
         if len(names) < 2:
             return None
@@ -302,7 +306,7 @@ def _cut(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
 def _slow_link(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
     if len(members) < 2:
         return None
-    link = members[0].name, members[1].name
+    link = members[0].host.name, members[1].host.name
     cluster.network.slow(*link, fault.amount * cluster.parameters.election_timeout)
     return lambda: cluster.network.slow(*link, 0.0)
 

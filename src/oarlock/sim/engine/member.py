@@ -30,7 +30,7 @@ from oarlock.node.ports import Application, Bootstrap, Environment, NodeSettings
 from oarlock.node.rules import LossCause, State
 from oarlock.node.self_adding import Callers
 from oarlock.node.suspect_data import SuspectDataError
-from oarlock.raft import Configuration, Member, NodeId
+from oarlock.raft import NOBODY, Configuration, Member, NodeId
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits
 from oarlock.runtime.status import Status
@@ -74,6 +74,8 @@ class SimMember(Application):
         force_flag: whether its processes get `--force-new-cluster`.
         expected: the error types that are expected during the correlated failure that is being injected.
     """
+
+    transport_type = SimTransport
 
     def __init__(
         self,
@@ -213,7 +215,7 @@ class SimMember(Application):
             if not self._store_synced:
                 self.log("disk", f"the store lost {self._tear_store()} changes")
         elif process is not None:
-            self.network.ended(self.name)
+            self.network.ended(self.host.name)
 
     def lose_data(self) -> None:
         """Lose the whole data directory. The process must have exited."""
@@ -293,7 +295,7 @@ class SimMember(Application):
 
     def _start_again(self) -> None:
         """Restart the process after a delay, as a supervisor does."""
-        self.network.ended(self.name)
+        self.network.ended(self.host.name)
         if self.wanted:
             seconds = _RESTART_SECONDS * 2 ** min(self._failed_starts, _RESTARTS_DOUBLED)
             self._failed_starts += 1
@@ -335,10 +337,12 @@ class SimMember(Application):
         loop.call_soon(self._ended, loop)
 
     def _make_node(self, loop: ProcessLoop) -> Node:
-        parameters, world, process = self.parameters, self.world, f"{self.name}/{self.starts}"
-        founding, own_url = self.founding, url_of(self.name)
+        return Node(self._node_settings(), self, self._environment(loop))
+
+    def _node_settings(self) -> NodeSettings:
+        parameters, founding, own_url = self.parameters, self.founding, url_of(self.host.name)
         known = [url_of(self.seed.name)] if self.seed and self.starts == 1 else self._addresses()
-        settings = NodeSettings(
+        return NodeSettings(
             name=self.name,
             peer_urls=(own_url,),
             data_dir=self.directory if self.has_disk else None,
@@ -353,8 +357,11 @@ class SimMember(Application):
             max_voters=parameters.max_voters,
             callers=Callers.AUTHENTICATED,
         )
+
+    def _environment(self, loop: ProcessLoop) -> Environment:
+        parameters, world, process = self.parameters, self.world, f"{self.name}/{self.starts}"
         replica, storage = world.stream(f"{process}/replica"), world.stream(f"{process}/storage")
-        environment = Environment(
+        return Environment(
             make_transport=self._make_transport,
             ask=asking(self.network, self.name),
             files=self._mount.files,
@@ -370,7 +377,6 @@ class SimMember(Application):
                 "random": storage,
             },
         )
-        return Node(settings, self, environment)
 
     def _new_id(self) -> NodeId:
         self._next_id += _NEXT_ID
@@ -378,9 +384,9 @@ class SimMember(Application):
 
     async def _make_transport(self, cluster_id: int, member_id: NodeId, _: OnRoundTrip) -> SimTransport:
         self.id = member_id
-        if member_id not in (self._stored_id, self.number):
+        if member_id not in (NOBODY, self._stored_id, self.number):
             self._returned(member_id)
-        self.transport = SimTransport(
+        self.transport = self.transport_type(
             self.network,
             self.host,
             member_id,

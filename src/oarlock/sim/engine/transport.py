@@ -57,7 +57,7 @@ _HEADER_BYTES = 40
 _OnDelivered = Callable[[list[Message]], None]
 
 
-class _Frame(NamedTuple):
+class Frame(NamedTuple):
     """A packet between two simulated members: a handshake request or response, or a batch of messages."""
 
     kind: Literal["hello", "answer", "messages", "piece", "reset"]
@@ -97,14 +97,15 @@ def url_of(host: str) -> str:
 
 
 @cache
-def _host_at(url: str) -> str:
+def host_at(url: str) -> str:
+    """Return the simulated machine that a peer URL names."""
     return parse_peer_url(url).host
 
 
-def asking(network: Network, host: str) -> Ask:
+def asking(network: Network, host: str, seconds: float = _JOIN_SECONDS) -> Ask:
     """Return a function that sends join requests for a member that has no transport yet."""
 
-    return lambda address, join: network.call(host, address.host, JOIN_PORT, join, _JOIN_SECONDS, resent=True)
+    return lambda address, join: network.call(host, address.host, JOIN_PORT, join, seconds, resent=True)
 
 
 class SimTransport(BaseTransport[str]):
@@ -186,7 +187,7 @@ class SimTransport(BaseTransport[str]):
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         before = self._peers()
         self._members[group] = {
-            member.id: _host_at(member.peer_urls[0]) if member.peer_urls else ""
+            member.id: host_at(member.peer_urls[0]) if member.peer_urls else ""
             for member in members
             if member.id != self.node_id
         }
@@ -281,7 +282,7 @@ class SimTransport(BaseTransport[str]):
     # ---- Sending
 
     def _has_member_at(self, urls: tuple[str, ...]) -> bool:
-        hosts = [_host_at(url) for url in urls]
+        hosts = [host_at(url) for url in urls]
         return any(host in hosts for members in self._members.values() for host in members.values())
 
     def _peers(self) -> dict[NodeId, str]:
@@ -298,18 +299,18 @@ class SimTransport(BaseTransport[str]):
     def _send_messages(self, group: int, target: NodeId, batch: list[Message], port: str) -> None:
         if not batch:
             return
-        frame = _Frame(
+        frame = Frame(
             "messages", self.node_id, self._number, target, group=group, payload=encode_messages(batch)
         )
         may_double = not any(isinstance(message, Propose) for message in batch)
         self._send(self._host_of(target), frame, port, may_double=may_double)
 
-    def _send(self, host: str, frame: _Frame, port: str = PEER_PORT, *, may_double: bool = False) -> None:
+    def _send(self, host: str, frame: Frame, port: str = PEER_PORT, *, may_double: bool = False) -> None:
         pieces = None
         if frame.kind == "messages" and frame.receiver in self._reverse_paths:
             pieces = (
                 PROGRESS_SHARE * self._silence_max,
-                _Frame("piece", frame.sender, frame.number, frame.receiver),
+                Frame("piece", frame.sender, frame.number, frame.receiver),
             )
         if host in self._network.hosts and self._running:
             self._network.send(
@@ -320,13 +321,13 @@ class SimTransport(BaseTransport[str]):
                 size=_HEADER_BYTES + len(frame.payload),
                 may_double=may_double,
                 resent=frame.kind != "messages",
-                refused=partial(self._refused, frame.receiver),
+                refused=partial(self._refused, host, frame.receiver),
                 pieces=pieces,
             )
 
     def _send_hello(self, peer: NodeId) -> None:
         hello = self.handshaker.hello(peer, (url_of(self._host.name),))
-        frame = _Frame("hello", self.node_id, self._number, peer, handshake=hello)
+        frame = Frame("hello", self.node_id, self._number, peer, handshake=hello)
         self._send(self._host_of(peer), frame)
 
     def _send_hellos(self) -> None:
@@ -336,7 +337,7 @@ class SimTransport(BaseTransport[str]):
 
     # ---- Receiving
 
-    def _receive(self, source: str, frame: _Frame, answer: Reply) -> None:
+    def _receive(self, source: str, frame: Frame, answer: Reply) -> None:
         sender = frame.sender
         if frame.kind == "reset":
             if frame.receiver == self.node_id and sender not in self._rejecting:
@@ -354,7 +355,7 @@ class SimTransport(BaseTransport[str]):
         if frame.kind == "hello" and isinstance(frame.handshake, Hello):
             response = self.handshaker.answer(frame.handshake)
             # Respond under the ID that was dialed, which may belong to a previous member on this machine.
-            self._send(source, _Frame("answer", frame.receiver, self._number, sender, frame.number, response))
+            self._send(source, Frame("answer", frame.receiver, self._number, sender, frame.number, response))
             if isinstance(response, HelloRejected):
                 if frame.receiver == self.node_id:
                     self.disconnect(sender)
@@ -363,7 +364,7 @@ class SimTransport(BaseTransport[str]):
             self._accepted[sender] = frame.number
             self._reverse_paths.add(sender)
         elif self._accepted.get(sender) != frame.number or frame.receiver != self.node_id:
-            self._send(source, _Frame("reset", frame.receiver, self._number, sender))
+            self._send(source, Frame("reset", frame.receiver, self._number, sender))
             return
         else:
             is_new = False
@@ -377,7 +378,7 @@ class SimTransport(BaseTransport[str]):
             self._dispatch(frame.group, messages)
             self._on_delivered(messages)
 
-    def _answered(self, frame: _Frame) -> None:
+    def _answered(self, frame: Frame) -> None:
         """Handle a peer's response to this member's handshake request."""
         peer, answer = frame.sender, frame.handshake
         if answer is None or isinstance(answer, Hello):
@@ -423,7 +424,7 @@ class SimTransport(BaseTransport[str]):
             if host == source and peer in self._present:
                 self._send_hello(peer)
 
-    def _refused(self, peer: NodeId, number: int) -> None:
+    def _refused(self, host: str, peer: NodeId, number: int) -> None:
         """Handle a refused connection to a peer. `number` identifies the peer's last process."""
         self._lost(peer, number)
         self.handshaker.guard.unreachable(peer)
@@ -441,4 +442,4 @@ class SimTransport(BaseTransport[str]):
             host = self._callers.pop(node_id, "")
             self.disconnect(node_id)
             if self._present.pop(node_id, 0):
-                self._send(host, _Frame("reset", self.node_id, self._number, node_id))
+                self._send(host, Frame("reset", self.node_id, self._number, node_id))

@@ -169,10 +169,11 @@ class Client:
         if target is None and (self._target not in names or self.random.random() < 0.1):
             self._target = self.random.choice(names)
         name = self._target if target is None else target
+        host = self.cluster.members[name].host.name
         try:
             # Outlast the member's own timeout, so that the client receives the reason for a failure.
             answer = await self.cluster.network.call(
-                CLIENTS, name, CLIENT_PORT, request, self.parameters.request_timeout * 1.5
+                CLIENTS, host, CLIENT_PORT, request, self.parameters.request_timeout * 1.5
             )
         except ConnectionRefused as error:
             self._target = ""
