@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no leader, so it accepts no writes"
           description: "`oarlock doctor` lists the missing members."
+      - alert: OarlockTwoClusters
+        expr: max_over_time(oarlock_conflicts{job="oarlock"}[1m]) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found another cluster among its peers, and both may accept writes"
+          description: "`oarlock doctor` describes both. Stop the one that you do not keep."
       - alert: OarlockMemberDown
         expr: up{job="oarlock"} == 0
         for: 5m

@@ -4,6 +4,7 @@ x-member: &member
   image: shop
   init: true
   restart: unless-stopped
+  stop_grace_period: 30s  # A member may wait this long to pass its vote on.
   environment:
     JOIN: http://shop:7001
     SECRET_FILE: /run/secrets/shop

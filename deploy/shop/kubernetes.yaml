@@ -18,7 +18,7 @@ metadata:
   name: shop
 spec:
   serviceName: shop
-  replicas: 3  # Scale down by one pod at a time, because any pod may be a voter.
+  replicas: 3
   podManagementPolicy: Parallel  # The first pod cannot become ready alone.
   selector:
     matchLabels: {app: shop}
@@ -27,6 +27,14 @@ spec:
       labels: {app: shop}
     spec:
       securityContext: {fsGroup: 999}
+      affinity:
+        podAntiAffinity:  # The loss of a node must not take a majority with it.
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app: shop}
       containers:
         - name: shop
           image: shop
@@ -34,6 +42,17 @@ spec:
           env:
             - {name: JOIN, value: "http://shop:7001"}
             - {name: SECRET_FILE, value: /etc/shop/secret}
+            - name: POD_IP
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
+          startupProbe:  # The port opens only once the member has loaded its data.
+            httpGet: {path: /livez, port: 7201}
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:  # This succeeds without a leader, because a restart would not help then.
+            httpGet: {path: /livez, port: 7201}
+            timeoutSeconds: 5
+            failureThreshold: 6
           readinessProbe:
             httpGet: {path: "/readyz?exclude=non_learner", port: 7201}
             periodSeconds: 2

@@ -3,6 +3,7 @@
 import os
 import signal
 import socket
+import sys
 import threading
 from pathlib import Path
 
@@ -24,6 +25,9 @@ class Shop(oarlock.StateMachine):
 
 if __name__ == "__main__":
     stopping = threading.Event()
+    # The first process of a container ignores signals for which it has no handler, and the start may wait.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    any_address = "[::]" if ":" in os.environ.get("POD_IP", "") else "0.0.0.0"
     with Replica(
         Shop(),
         name=socket.gethostname(),
@@ -31,7 +35,7 @@ if __name__ == "__main__":
         secret=Path(os.environ["SECRET_FILE"]).read_bytes(),
         join=os.environ["JOIN"],
         bootstrap_expect=3,
-        monitor="http://0.0.0.0:7201",  # Its page /readyz has the verdict of `health()`.
+        monitor=f"http://{any_address}:7201",  # Its page /readyz has the verdict of `health()`.
     ) as replica:
         signal.signal(signal.SIGTERM, lambda *_: stopping.set())
         while not stopping.wait(1.0):

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import shutil
 from pathlib import Path
 
 import pytest
 
 import oarlock
-from oarlock.node import healing, lobby, node, waiting
+from oarlock.library.identity import BootstrapArguments
+from oarlock.node import healing, lobby, node, parting, planning
 from oarlock.node.instance import MemberInstance
 from oarlock.runtime import recovery
 from tests.library.fleet import Counter, fleet_in
@@ -95,7 +97,7 @@ async def test_a_founder_that_crashes_before_it_has_a_log_begins_again(fleet, ow
     assert await fleet["a"].submit(Counter.add, 1) == 1
 
 
-async def test_a_candidate_that_has_seen_data_does_not_found_when_dns_drops_it(fleet, waits, monkeypatch):
+async def test_an_empty_member_that_has_seen_data_does_not_found_when_dns_drops_it(fleet, waits, monkeypatch):
     await fleet.start("abc")
     await fleet["a"].submit(Counter.add, 7)
     await fleet.stop("bc")
@@ -216,7 +218,8 @@ async def test_a_promoted_learner_is_healthy_only_once_the_dead_voter_is_evicted
     await fleet.start("abc")
     await fleet.stop("c")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(healing, "eviction", lambda *arguments: None)
+        patch.setattr(healing, "EXIT_SECONDS", math.inf)
+        patch.setattr(planning, "eviction", lambda *arguments: None)
         await fleet.start("d")
         await fleet.until_voters("abcd")
         assert not fleet["d"].health()
@@ -225,7 +228,7 @@ async def test_a_promoted_learner_is_healthy_only_once_the_dead_voter_is_evicted
 
 
 async def test_voters_that_shut_down_together_give_their_votes_to_learners(fleet, monkeypatch):
-    monkeypatch.setattr(healing, "_PASSING_SECONDS", PATIENCE)
+    monkeypatch.setattr(parting, "PASSING_SECONDS", PATIENCE)
     fleet.directory = None
     await fleet.start("abc")
     await fleet["a"].submit(Counter.add, 7)
@@ -274,23 +277,74 @@ async def test_a_dead_voter_without_a_successor_does_not_block_a_switch_of_versi
     assert fleet.voters("a") == "abc"
 
 
-async def test_members_that_have_missed_the_founding_are_told_the_way_out(fleet, caplog, monkeypatch):
-    monkeypatch.setattr(node, "_JOIN_SECONDS", 0.2)
-    monkeypatch.setattr(waiting, "ADVICE_SECONDS", 0.0)
+async def test_a_founding_that_the_other_voters_have_missed_begins_again(fleet, caplog, monkeypatch):
+    monkeypatch.setattr(node, "_JOIN_SECONDS", 0.5)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(node.Node, "_request_join", lambda *arguments, **options: asyncio.Event().wait())
         members = [fleet.make(name) for name in "abc"]
-        starting = {asyncio.create_task(member.start()): member for member in members}
-        [founded], _ = await asyncio.wait(starting, timeout=PATIENCE, return_when=asyncio.FIRST_COMPLETED)
-        await asyncio.gather(*(member.close() for member in members))
-        await asyncio.gather(*starting, return_exceptions=True)
-    caplog.clear()
-    members = [fleet.make(name) for name in "abc"]
-    starts = asyncio.gather(*(member.start() for member in members), return_exceptions=True)
-    await until(lambda: "start all members with empty data directories" in caplog.text)
-    await asyncio.gather(*(member.close() for member in members), starts)
-    shutil.rmtree(fleet.directory / starting[founded].name)
+        starts = asyncio.gather(*(member.start() for member in members), return_exceptions=True)
+        await until(lambda: any(fleet.directory.glob("*/PEERS")))
+        await asyncio.gather(*(member.close() for member in members), starts)
     await fleet.start("abc")
+    assert [await fleet[name].submit(Counter.add, 1) for name in "abc"] == [1, 2, 3]
+    assert "was interrupted, and begins again" in caplog.text
+
+
+async def test_a_learner_takes_the_vote_of_a_process_that_has_exited(fleet, heals_soon, monkeypatch):
+    monkeypatch.setattr(healing, "SILENCE_SECONDS", math.inf)
+    monkeypatch.setattr(healing, "EXIT_SECONDS", 0.2)
+    await fleet.start("abc")
+    await fleet.stop("c")
+    await fleet.start("d")
+    await fleet.until_voters("abd")
+
+
+async def test_members_say_which_votes_are_missing(fleet, caplog):
+    await fleet.start("abc")
+    await until(lambda: not any(each.status().starting for each in fleet.members.values()))
+    await fleet.stop("c")
+    assert "stops with its vote" not in caplog.text
+    await fleet.stop("b")
+    assert "stops with its vote" in caplog.text
+    parts = f"b at {fleet.url('b')}", f"c at {fleet.url('c')}", f"this member is at {fleet.url('a')}"
+    await until(lambda: all(part in fleet["a"].health().reason for part in parts))
+
+
+@pytest.mark.processes
+async def test_the_last_worker_waits_until_the_vote_is_passed_on_unless_another_arrives(fleet):
+    await asyncio.gather(fleet.start("ab"), fleet.start("c", shared=True))
+    await fleet.start("d")
+    await fleet.until_healthy()
+    closing = asyncio.create_task(fleet.stop("c"))
+    await asyncio.wait([closing], timeout=0.3)
+    await fleet.start("c", shared=True)
+    await closing
+    assert fleet.voters("c") == "abc"
+    await fleet.stop("c")
+    assert any(fleet.id_of("d") in fleet[name].status().configuration.voters for name in "abd")
+
+
+@pytest.mark.parametrize("place", ["c", "y"])
+async def test_a_replaced_member_that_meets_its_former_volume_rejoins(fleet, tmp_path, place):
+    await fleet.start("abc")
+    await fleet["c"].submit(Counter.add, 7)
+    await fleet.stop("c")
+    (tmp_path / "c").rename(tmp_path / "former")
+    fleet.places = {"c": "x"}
+    await fleet.start("c")
+    await fleet.until_recorded()
+    await fleet.stop("c")
+    fleet.places = {"c": place}
+    await fleet.start("c", data_dir=tmp_path / "former")
+    await fleet.until_recorded()
+    assert await fleet["c"].query(Counter.read) == 7
+
+
+@pytest.mark.parametrize("text", ["{},{}", " {}, {},", "\ufeff{}\r\n\r\n{}\n", "{}\t{}"])
+def test_join_may_be_a_list_in_one_string(text):
+    urls = ("http://a:1", "http://[::1]:2")
+    for join in (text.format(*urls), text.format(*urls).splitlines()):
+        assert BootstrapArguments.of("a", "", None, join, urls[0]).join == urls
 
 
 async def test_a_member_that_an_operator_has_removed_stays_out(fleet):
@@ -308,6 +362,8 @@ async def test_a_member_that_an_operator_has_removed_stays_out(fleet):
     [
         ({"bootstrap_expect": 0}, "from 1 to 64"),
         ({"bootstrap_expect": "3"}, "from 1 to 64"),
+        ({"join": " ,\n"}, "must not be empty"),
+        ({"join": "http://me:hidden,word@a:1"}, "^(?!.*hidden).*only a host"),
         ({"max_voters": 2}, "at least bootstrap_expect"),
         ({"peer_url": None}, "cannot tell its own address"),
         ({"listen": "http://0.0.0.0:7001"}, "needs secret"),

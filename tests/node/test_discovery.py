@@ -34,7 +34,7 @@ def survey_of(*found, older=()):
         ([A, B, C], "a, b and c to find the same members"),
     ],
 )
-def test_a_candidate_says_what_it_waits_for(found, waits_for):
+def test_an_empty_member_says_what_it_waits_for(found, waits_for):
     assert waits_for in decide(A, survey_of(*found)).waits_for
 
 
@@ -66,10 +66,10 @@ async def test_a_silent_address_counts_for_a_while_after_dns_has_dropped_it(monk
 
     monkeypatch.setattr(lobby, "resolve", resolve)
     monkeypatch.setattr(lobby, "survey", survey)
-    candidate = lobby.Lobby(node_in(None, bootstrap_expect=1)._settings, ENVIRONMENT, 1)
-    assert {(await candidate.look()).waits_for for _ in range(4)} == {"other (no answer)"}
+    member = lobby.Lobby(node_in(None, bootstrap_expect=1)._settings, ENVIRONMENT, 1)
+    assert {(await member.look()).waits_for for _ in range(4)} == {"other (no answer)"}
     monkeypatch.setattr(lobby, "REMEMBER_SECONDS", -1.0)
-    assert [await candidate.look() for _ in range(3)][-1].founders
+    assert [await member.look() for _ in range(3)][-1].founders
 
 
 async def test_a_host_that_drops_packets_does_not_hide_the_next_one(monkeypatch):

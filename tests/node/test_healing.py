@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from oarlock.node import rules
-from oarlock.node.healing import eviction, obstacle_to_return
+from oarlock.node.planning import eviction, obstacle_to_return
 from oarlock.raft import Configuration, Member
 from oarlock.raft.membership import REMOVED_MAX, planned
 from oarlock.raft.types import Eviction

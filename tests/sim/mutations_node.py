@@ -5,8 +5,8 @@ from __future__ import annotations
 from oarlock.node import force_new_cluster, quarantine, rules
 from oarlock.node.admission import Admission
 from oarlock.node.instance import MemberInstance
-from oarlock.node.self_adding import SelfPromotion
 from oarlock.runtime.changes import ChangeRequests
+from oarlock.runtime.own_entry import wanted_changes
 from oarlock.server.api.background.corruption_handler import CorruptionHandler
 from tests.raft.mutation import Mutation
 from tests.sim.planting import Planted, has
@@ -32,8 +32,8 @@ _FLEET = (
         Mutation(
             "newcomers_count_the_voters_at_the_same_time",
             "a learner promotes itself only if the voters are still those that it has counted",
-            SelfPromotion.run,
-            "expected_index=runtime.committed_configuration_index",
+            wanted_changes,
+            "expected_index=facts.configuration_index",
             "expected_index=0",
         ),
         "node",

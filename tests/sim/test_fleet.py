@@ -3,75 +3,139 @@
 from __future__ import annotations
 
 import asyncio
+from typing import get_args
 
 import pytest
+from msgspec.structs import replace
 
-from oarlock.node import healing
+from oarlock.node import discovery, healing, parting, planning
+from oarlock.sim.engine.fleet import Fleet
+from oarlock.sim.engine.orchestrator import Orchestrator
+from oarlock.sim.plan import FLEET, Fault, Operation, Parameters, Plan, draw
+from oarlock.sim.simulation import Simulation
 from tests.raft.mutation import Mutation, broken
-from tests.settings import scaled
-from tests.sim.fleet import Failure, Fleet
+from tests.settings import scaled, seed_or
+from tests.sim.planting import quiet
 
 pytestmark = pytest.mark.slow
 
-
-@pytest.fixture
-def fleet():
-    """A fleet with disks, and without containers."""
-    fleet = Fleet(1)
-    fleet.has_disks, fleet.max_voters = True, 3
-    yield fleet
-    fleet.world.end()
+QUIET = Parameters(
+    workload=FLEET, max_voters=3, clients=1, think_seconds=3.0, election_timeout=2.0, heartbeat_interval=0.4
+)
 
 
-def start(fleet, names):
-    for name in names:
-        fleet.add(name)
-    fleet.settle()
+def simulate(*faults, **parameters):
+    with quiet():
+        return Simulation(Plan(seed=1, parameters=replace(QUIET, **parameters), faults=faults)).run()
 
 
-@pytest.mark.parametrize("seed", scaled([3], nightly=range(100)))
-def test_the_cluster_heals_and_loses_nothing(seed):
-    Fleet(seed).run()
+def operation(kind):
+    return Fault(0.0, kind, ("n2", "n3"), 1.0, 0.5)
 
 
-def test_a_dead_voter_is_evicted_although_there_is_room_for_more_voters(fleet):
-    fleet.max_voters = 5
-    start(fleet, "abc")
-    fleet.delete(fleet.containers[0])
-    start(fleet, "d")
+def play(script, **parameters):
+    """Call a function with the orchestrator and its healthy fleet, which then has to heal."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Orchestrator, "_scale", lambda self: script(self, self._fleet))
+        report = simulate(operation("scale"), **parameters)
+    assert report.passed, report.failure
 
 
-def test_a_member_that_returns_after_its_eviction_is_not_healthy_beside_a_dead_voter(fleet):
-    start(fleet, "abcd")
-    voters = fleet.containers[0].runtime.configuration.voters
-    evicted, dead, other = [each for each in fleet.containers if each.runtime.node_id in voters]
-    evicted.kill()
-    fleet.until(lambda: "it is listed" if len(other.runtime.committed_configuration.ids) > 3 else "")
-    fleet.delete(dead)
-    evicted.start()
-    fleet.until(evicted.problem)
-    assert evicted.runtime.node_id in other.runtime.configuration.voters
-    fleet.settle()  # It has its client URL again, too.
+def voters_of(fleet):
+    return [each for each in fleet.containers if each.id in fleet.configuration().voters]
 
 
-def test_a_run_fails_if_dns_hides_members_from_each_other(fleet):
-    for name in "abcdef":
-        fleet.add(name)
-    addresses, look_up = [each.host.name for each in fleet.containers], fleet.look_up
-
-    async def half(name, port):
-        own = addresses[:3] if asyncio.get_running_loop().name in "abc" else addresses[3:]
-        return [each for each in await look_up(name, port) if each[4][0] in own]
-
-    fleet.look_up = half
-    with pytest.raises(Failure, match="two clusters"):
-        fleet.wait(60.0)
+@pytest.mark.parametrize("number", range(scaled(1, nightly=100)))
+def test_the_cluster_heals_and_loses_nothing(number):
+    with quiet():
+        report = Simulation(draw(seed_or(2) + number, workload=FLEET)).run()
+    assert report.passed, report.failure
 
 
-def test_a_run_fails_if_a_voter_without_a_successor_is_evicted(fleet):
-    start(fleet, "abc")
-    fleet.containers[0].kill()
+def test_the_seeds_draw_every_operation():
+    assert {fault.kind for seed in range(200) for fault in draw(seed).faults} >= {*get_args(Operation)}
+
+
+@pytest.mark.parametrize("kind", get_args(Operation))
+def test_no_operation_needs_an_operator(kind):
+    report = simulate(operation(kind))
+    assert report.passed, report.failure
+    counts = {"move": {"moves": 2}, "blue_green": {"passed votes": 3, "evictions": 3}}
+    assert report.fleet.items() >= counts.get(kind, {}).items()
+
+
+@pytest.mark.parametrize(
+    ("kind", "owner", "name", "value"),
+    [
+        ("crash_founding", discovery, "founding_has_failed", lambda *_: False),
+        ("blue_green", parting, "PASSING_SECONDS", 0.0),
+        ("lose_two", healing, "EXIT_SECONDS", 30.0),
+    ],
+)
+def test_a_run_fails_without_progress(monkeypatch, kind, owner, name, value):
+    monkeypatch.setattr(owner, name, value)
+    assert simulate(operation(kind)).failure.startswith(f"progress: after {kind}")
+
+
+def test_a_dead_voter_is_evicted_although_there_is_room_for_more_voters():
+    assert simulate(operation("replace"), max_voters=5).fleet["evictions"] == 1
+
+
+def test_seven_voters_become_three():
+    report = simulate(operation("scale"), members=7, max_voters=7)
+    assert report.passed, report.failure
+
+
+def test_a_stopping_voter_waits_for_the_only_learner_while_that_is_busy():
+    def script(orchestrator, fleet):
+        voter, learner = fleet.containers[0], orchestrator._add(1)[0]
+        learner.host.process.pause()
+        voter.stop()
+        orchestrator.wait(12.0)
+        learner.resume()
+        orchestrator.until(lambda: "it runs" if voter.alive else "")
+        assert learner in voters_of(fleet)
+
+    play(script)
+
+
+def test_a_silent_voter_keeps_its_vote_for_long():
+    def script(orchestrator, fleet):
+        voter = voters_of(fleet)[0]
+        voter.kill(power=True)
+        orchestrator.wait(25.0)
+        assert voter in voters_of(fleet)
+
+    play(script, members=4)
+
+
+def test_a_member_that_returns_after_its_eviction_is_not_healthy_beside_a_dead_voter():
+    def script(orchestrator, fleet):
+        evicted, dead, other = voters_of(fleet)
+        evicted.kill()
+        orchestrator.until(lambda: "it is listed" if len(fleet.configuration().ids) > 3 else "")
+        fleet.delete(dead, power=True)
+        evicted.start()
+        orchestrator.until(evicted.problem)
+        assert evicted.id in other.runtime.configuration.voters
+
+    play(script, members=4)
+
+
+def test_a_run_fails_if_dns_hides_members_from_each_other(monkeypatch):
+    look_up = Fleet.look_up
+
+    async def half(fleet, name, port):
+        found = await look_up(fleet, name, port)
+        return (found[:3] if asyncio.get_running_loop().name <= "n3" else found[3:]) or found
+
+    monkeypatch.setattr(Fleet, "look_up", half)
+    report = simulate(members=6)
+    assert report.failure.startswith("log matching")
+    assert report.fleet["foundings"] == 2
+
+
+def test_a_run_fails_if_a_voter_without_a_successor_is_evicted():
     clause = "len(configuration.voters) > voters"
-    with broken(Mutation(clause, clause, healing.eviction, clause, "True")):  # noqa: SIM117
-        with pytest.raises(Failure, match="let the number of voters fall"):
-            fleet.wait(90.0)
+    with broken(Mutation(clause, clause, planning.eviction, clause, "True")):
+        assert "lets the number of voters fall" in simulate(Fault(1.0, "kill", ("n1",), 60.0, 0.5)).failure

@@ -16,7 +16,7 @@ from tests.sim.planting import quiet
 WORKLOADS = ("kv", "sessions", "etcd")
 SEEDS = scaled(3, nightly=20)
 """Number of seeds for each workload."""
-FIRST_SEED = 1_002_958
+FIRST_SEED = 1_003_729
 """Chosen so that a few plans include every kind of fault and every accident."""
 SAFETY_SECONDS = 4.0
 """Longest safety phase of the seeds that are run here; campaigns cover the others."""

@@ -118,7 +118,12 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
 
 
 def _join_urls(join: str | Sequence[str]) -> tuple[str, ...]:
-    urls = (join,) if isinstance(join, str) else tuple(join)
+    """Split lists as they come from a variable or a file: by commas or white space, perhaps after a BOM."""
+    texts = [join] if isinstance(join, str) else [*map(str, join)]
+    for text in texts:
+        if "@" in text:
+            parse_peer_url(text)  # This raises, without showing a password that a comma would split.
+    urls = tuple(url for text in texts for url in text.lstrip("\ufeff").replace(",", " ").split())
     if not urls:
         raise UsageError("join must not be empty: give the peer URL of a member")
     for url in urls:

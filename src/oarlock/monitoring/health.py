@@ -6,7 +6,7 @@ import asyncio
 from typing import NamedTuple, Protocol
 
 from oarlock.errors import RequestError
-from oarlock.runtime.startup import AWAITS_VOTE, Step
+from oarlock.runtime.startup import AWAITS_VOTE, Step, connected
 from oarlock.runtime.status import Status
 
 
@@ -59,7 +59,7 @@ def problem_of(status: Status) -> str:
     if not status.leader and status.conflicts:
         return f"this member knows no leader, and {status.conflicts[0].text}"
     if not status.leader:
-        return "this member knows no leader"
+        return f"this member knows no leader{_awaited_voters(status)}"
     if status.difference is not None and status.difference.wrong:
         return f"this member's data differs from the majority's: {status.difference.text}"
     build = None if status.machine is None else status.machine.build
@@ -67,6 +67,21 @@ def problem_of(status: Status) -> str:
         return "this member has not caught up since its start"
     # The etcd server keeps etcd's meaning of readiness.
     return "" if status.machine is None else _deployment_problem(status)
+
+
+def _awaited_voters(status: Status) -> str:
+    """Return a clause that names the voters to which a `Replica` is not connected, and its own address."""
+    configuration = status.configuration
+    absent = {*configuration.voters, *configuration.outgoing} - {status.id} - connected(status)
+    if status.machine is None or not absent:
+        return ""
+    voters = ", ".join(
+        f"{each.name or each.id} at {next(iter(each.peer_urls), 'no address')}"
+        for each in configuration.members
+        if each.id in absent
+    )
+    own = f"; this member is at {status.peer_url}" if status.peer_url else ""
+    return f", and waits for these voters: {voters}{own}"
 
 
 def _deployment_problem(status: Status) -> str:

@@ -117,7 +117,8 @@ class Admission(HandshakePolicy):
 
     Attributes:
         on_admitted: called when this member starts to participate.
-        find_peers: if set, it is awaited first, and may give the transport the peers' addresses.
+        find_peers: if set, it is awaited first, and may give the transport the peers' addresses. It is
+            awaited again, with True, if a peer has rejected this member as removed.
         has_writes: returns whether clients may have written to this member.
         pause: called with a reason, and for how many seconds this member has to refuse requests.
         admitted: whether this member participates.
@@ -139,7 +140,7 @@ class Admission(HandshakePolicy):
         plan: Plan = rules.RESUME,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
-        self.find_peers: Callable[[], Awaitable[None]] | None = None
+        self.find_peers: Callable[[bool], Awaitable[None]] | None = None
         self.has_writes: Callable[[], bool] = lambda: False
         self.pause: Callable[[str, float], None] = lambda reason, seconds: None
         self.admitted = False
@@ -222,11 +223,14 @@ class Admission(HandshakePolicy):
             self._disconnect_all()  # callers that were accepted before the log was loaded have to ask again
         self._review_again((*self._early.items(), *self._replies.items()))
         if self.find_peers is not None:
-            await self.find_peers()
+            await self.find_peers(False)
         if not self._skip:
             if self._plan.claim_seconds and own.member in own.configuration.voters and not own.has_data:
                 await self._wait_until(lambda: False, self._plan.claim_seconds)
             await self._wait_until(lambda: self._has_replies(is_new), self._timeout)
+        codes = [each.code for each in self._replies.values() if isinstance(each, HelloRejected)]
+        if self.find_peers is not None and self._lost is None and RejectionCode.REMOVED in codes:
+            await self.find_peers(True)
         self._has_asked = True
         self._review_again(self._replies.items())
         # A `Replica` that has applied an entry could not be reopened with the new ID.

@@ -1,11 +1,11 @@
 """Decides what a member without data does about the processes that it finds at the addresses in `join`.
 
-Such a member is a *candidate*. It has a random ID, which ends with its process. In each round, it asks every
-address, and publishes a digest of the list of candidates that it has found. If a member has data, it joins.
-Otherwise, once all candidates publish the same list, the first of them founds the cluster. It makes the first
-few the voters, and they get their seats by joining, like all others.
+Such an *empty member* has a random ID, which ends with its process. In each round, it asks every address, and
+publishes a digest of the list of empty members that it has found. If a member has data, it joins. Otherwise,
+once all publish the same list, the first of them founds the cluster. It makes the first few the voters, and
+they get their seats by joining, like all others. If too many of them crash before that, all begin again.
 
-Two candidates that see each other cannot both found a cluster: each needs the other to publish a list in
+Two empty members that see each other cannot both found a cluster: each needs the other to publish a list in
 which it comes first, and neither publishes another list between collecting those replies and acting on them.
 
 These functions are pure. `oarlock.node.lobby` acts on them, and `tests/model/founding.py` explores them.
@@ -17,11 +17,13 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from oarlock.raft.types import Member
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX
+from oarlock.raft.quorum import majority
+from oarlock.raft.types import Member, NodeId
 from oarlock.wire.handshake import Presence
 
 _ASKED_MAX = 3
-"""How many members a candidate asks to add it. Each of them proposes the same change."""
+"""How many members an empty member asks to add it. Each of them proposes the same change."""
 
 
 class Survey(NamedTuple):
@@ -35,36 +37,36 @@ class Survey(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """The outcome of a candidate's round. One of the first three fields is set."""
+    """The outcome of an empty member's round. One of the first three fields is set."""
 
     join: tuple[str, ...] = ()
     """The members to ask for an ID."""
     founders: tuple[Member, ...] = ()
-    """The voters of the cluster that this candidate founds now."""
+    """The voters of the cluster that this member founds now."""
     waits_for: str = ""
     agreed: int = 0
     """The digest to publish during the next round."""
 
 
 def decide(own: Presence, survey: Survey) -> Decision:
-    """Decide for a candidate with `bootstrap_expect`.
+    """Decide for an empty member with `bootstrap_expect`.
 
     Args:
-        own: what the candidate has published during this survey.
+        own: what the member has published during this survey.
     """
     if decision := _join_or_wait(survey):
         return decision._replace(agreed=own.agreed)  # One late answer must not undo the agreement of all.
     by_id = {each.member.id: each for each in survey.found.values()}
     if own.member.id not in by_id:  # The others would not find its cluster.
-        return Decision(waits_for=f"`join` to list this member, {', '.join(own.member.peer_urls)}")
-    candidates = [by_id[member_id] for member_id in sorted(by_id)]
-    if problem := _mismatch(own, candidates):
+        return Decision(waits_for="`join` to list this member")
+    empty = [by_id[member_id] for member_id in sorted(by_id)]
+    if problem := _mismatch(own, empty):
         return Decision(waits_for=problem)
-    voters = [each.member for each in candidates if each.may_vote]
+    voters = [each.member for each in empty if each.may_vote]
     if len(voters) < own.expected:
         return Decision(waits_for=f"{own.expected - len(voters)} more of {own.expected} members")
-    digest = _digest(candidates)
-    if differing := [each.member.label for each in candidates if each.agreed != digest]:
+    digest = _digest(empty)
+    if differing := [each.member.label for each in empty if each.agreed != digest]:
         return Decision(waits_for=f"{listed(differing)} to find the same members", agreed=digest)
     if voters[0].id != own.member.id:
         return Decision(waits_for=f"{voters[0].label} to found the cluster", agreed=digest)
@@ -83,6 +85,31 @@ def decide_as_initial(cluster_id: int, initial: tuple[Member, ...], survey: Surv
     return _join_or_wait(survey._replace(found=found)) or Decision(founders=initial)
 
 
+def is_blank(presence: Presence) -> bool:
+    """Return whether a process has no data, or only that of a founding from before the first election."""
+    if presence.history is None:
+        return True
+    return not presence.history.id and presence.last_index in (0, BOOTSTRAP_INDEX)
+
+
+def founding_has_failed(own: Presence, voters: Sequence[NodeId], survey: Survey) -> bool:
+    """Return whether a blank member has to give up its ID, because its cluster can never elect a leader.
+
+    Such a member has acknowledged no entry, so a wrong verdict loses nothing.
+
+    Args:
+        voters: the voters in its log, if it has one.
+    """
+    found = {each.member.id: each for each in survey.found.values()}
+    if survey.silent or survey.older or not all(map(is_blank, found.values())):
+        return False
+    if own.member.id not in found or len(found) < own.expected:
+        return False  # DNS may omit those that are down.
+    if not voters:
+        return not any(each.last_index for each in found.values())  # Only a member with a log campaigns.
+    return sum(voter in found for voter in voters) < majority(len(voters))
+
+
 def _join_or_wait(survey: Survey) -> Decision | None:
     """Return a decision, unless every address has answered and none has data."""
     clusters = {url: each.history.cluster_id for url, each in survey.found.items() if each.history}
@@ -97,22 +124,20 @@ def _join_or_wait(survey: Survey) -> Decision | None:
     return None
 
 
-def _mismatch(own: Presence, candidates: Sequence[Presence]) -> str:
-    """Return what these candidates need before they can form one cluster, or ""."""
-    others = [
-        each.member.label for each in candidates if (each.expected, each.token) != (own.expected, own.token)
-    ]
+def _mismatch(own: Presence, empty: Sequence[Presence]) -> str:
+    """Return what these empty members need before they can form one cluster, or ""."""
+    others = [each.member.label for each in empty if (each.expected, each.token) != (own.expected, own.token)]
     if others:
         return f"{listed(others)} to get the same bootstrap_expect and cluster_token as this member"
-    names = {each.member.name for each in candidates}
-    urls = {each.member.peer_urls for each in candidates}
-    if min(len(names), len(urls)) < len(candidates):
+    names = {each.member.name for each in empty}
+    urls = {each.member.peer_urls for each in empty}
+    if min(len(names), len(urls)) < len(empty):
         return "each member to get a name and a peer URL of its own"
     return ""
 
 
-def _digest(candidates: Sequence[Presence]) -> int:
-    ids = b"".join(each.member.id.to_bytes(8) for each in candidates)
+def _digest(empty: Sequence[Presence]) -> int:
+    ids = b"".join(each.member.id.to_bytes(8) for each in empty)
     return int.from_bytes(hashlib.blake2b(ids, digest_size=7).digest()) or 1
 
 

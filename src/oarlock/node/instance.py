@@ -46,7 +46,7 @@ from oarlock.runtime.addresses import settle
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.runtime.runtime import Runtime
-from oarlock.runtime.startup import AWAITS_VOTE, Step
+from oarlock.runtime.startup import Step
 from oarlock.storage import (
     DataDir,
     DiskSnapshots,
@@ -89,7 +89,7 @@ class MemberInstance:
     Attributes:
         parts: an exit stack that closes all opened components, even if `open` has failed.
         machine: the state machine; None until it is open.
-        healer: set by `open` if the member has `bootstrap_expect`.
+        locator: set by `open` if the member takes part in surveys.
         incarnations, history, transport, admission, storage, runtime, joins: set by `open`.
     """
 
@@ -104,7 +104,7 @@ class MemberInstance:
         self.incarnations = incarnations
         self.parts = AsyncExitStack()
         self.machine: Machine | None = None
-        self.healer: Healer | None = None
+        self.locator: Locator | None = None
         self.history: HistoryTracker
         self.transport: NodeTransport
         self.admission: Admission
@@ -194,7 +194,7 @@ class MemberInstance:
         runtime.is_contested = lambda: bool(self.history.conflicts())
         self.admission.has_writes = lambda: runtime.has_requests or not is_new
         self.admission.pause = runtime.pause
-        locator = (
+        self.locator = locator = (
             Locator(settings, environment, runtime, transport, self.history) if environment.surveys else None
         )
         if locator is not None and settings.add_self and settings.join:
@@ -241,12 +241,10 @@ class MemberInstance:
         if settings.add_self and settings.join:
             self.parts.callback(runtime.spawn(locator.run()).cancel)
         if settings.bootstrap_expect:
-            self.healer = healer = Healer(runtime, locator, settings.bootstrap_expect, settings.max_voters)
+            healer = Healer(runtime, self.transport, locator, settings.bootstrap_expect, settings.max_voters)
             self.parts.callback(runtime.spawn(healer.run()).cancel)
             if settings.max_voters:
-                runtime.startup.require_for_health(
-                    Step.PROMOTION, lambda: "" if healer.was_whole() else AWAITS_VOTE
-                )
+                runtime.startup.require_for_health(Step.PROMOTION, healer.problem)
 
     def _promote_itself(self, directory: DataDir | None) -> None:
         runtime, settings = self.runtime, self._settings
@@ -259,8 +257,7 @@ class MemberInstance:
                 self._background.write(VOTER, VoterFile(runtime.node_id))
 
         promotion = SelfPromotion(runtime, settings.max_voters, remember if once else None)
-        self.parts.callback(runtime.spawn(promotion.run(settings.config.heartbeat_interval)).cancel)
-        runtime.startup.require_for_health(Step.PROMOTION, lambda: AWAITS_VOTE if promotion.is_due() else "")
+        runtime.startup.require_for_health(Step.PROMOTION, promotion.problem)
 
     def _open_directory(self) -> DataDir | None:
         settings = self._settings

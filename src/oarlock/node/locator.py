@@ -11,23 +11,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Collection
 
 from msgspec.structs import replace
 
-from oarlock.errors import DataDirError, RequestError
+from oarlock.errors import DataDirError, DataLost
+from oarlock.node.discovery import Survey
 from oarlock.node.history import CONFLICT_SECONDS, HistoryTracker
 from oarlock.node.lobby import presence_of
+from oarlock.node.planning import is_replaced
 from oarlock.node.ports import Environment, NodeSettings, NodeTransport
-from oarlock.node.rules import HistoryRelation
+from oarlock.node.rules import HistoryRelation, LossCause
 from oarlock.node.self_adding import is_trusted
-from oarlock.node.survey import canonical, is_valid, resolve, survey
+from oarlock.node.survey import ANSWER_SECONDS, canonical, is_valid, resolve, survey
+from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import Member, NodeId
 from oarlock.raft.membership import MEMBERS_MAX
-from oarlock.raft.types import Change
-from oarlock.runtime.addresses import displaced_by
-from oarlock.runtime.replacement import is_lost_voter
 from oarlock.runtime.runtime import Runtime
 from oarlock.wire.handshake import HelloRejected, Presence, RejectionCode
 
@@ -37,12 +36,16 @@ _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.25, CONFLICT_SECONDS / 2
 """The pause between two surveys. The longest one keeps a conflict in the status without a gap."""
 _HINT_SECONDS = 15.0
 """How long an address is dialed in vain after a member was last found there."""
+_FIRST_ANSWER_SECONDS = 1.0
+_OFFER_SECONDS = 3.0
+"""How long a stopping voter usually takes at most to promote a learner that has answered it."""
 
 
 class Locator:
     """Answers the surveys of others, and makes those of one running member.
 
     Attributes:
+        own: what this member's settings say about it.
         on_claim: called with each member of this history that claims its ID.
     """
 
@@ -60,11 +63,12 @@ class Locator:
         self._runtime = runtime
         self._transport = transport
         self._history = history
-        self._own = presence_of(settings, runtime.node_id)
-        self._url = self._own.member.peer_urls[0]
+        self.own = presence_of(settings, runtime.node_id)
+        self._url = self.own.member.peer_urls[0]
         self._is_only_one = not settings.join
         """Whether the latest survey has shown that no other process has this member's ID."""
         self._hints: dict[NodeId, tuple[Member, float]] = {}
+        self._answer_seconds = _FIRST_ANSWER_SECONDS
         self._clock = asyncio.get_running_loop().time
         runtime.configuration_observers.append(lambda configuration: self._use_hints())
 
@@ -73,56 +77,84 @@ class Locator:
         own = self._presence()
         if is_valid(caller) and self._is_ours(caller):
             self._meet(caller)
-            own = replace(own, connected=self._connected())
+            own = replace(own, connected=self._connected(), replaces_caller=self._has_replaced(caller))
+            if caller.is_stopping and own.may_vote and not self._runtime.raft.may_stand():
+                self._runtime.departure.offered_until = self._clock() + _OFFER_SECONDS
         return HelloRejected("it is a member", RejectionCode.BUSY, presence=own)
 
-    async def prepare(self) -> None:
-        """Find the peers that can tell a moved member whether its data is stale. Raises `DataDirError`."""
-        if self._runtime.addresses.moved:
+    async def prepare(self, is_rejected: bool) -> None:
+        """Find the peers that can tell a starting member whether its data is stale.
+
+        Args:
+            is_rejected: whether a peer has rejected this member as removed.
+
+        Raises:
+            DataDirError, DataLost: this member is a copy, or was replaced.
+        """
+        if self._runtime.addresses.moved or is_rejected:
             await self._look()
 
     async def run(self) -> None:
         """Survey until cancelled: at first often, because members that start together need several rounds."""
+        self._runtime.own_entry.claimed_urls = self._claimed_urls
         pause = _PAUSE_SECONDS
         while not (self._runtime.removed.done() or self._runtime.failed.done()):
             await asyncio.sleep(pause)
             pause = min(pause + _PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
             try:
                 await self._look()
-            except DataDirError as error:
+            except (DataDirError, DataLost) as error:
                 return self._runtime.fail(error)
-            await self._record_move()
+            self._runtime.own_entry.wake()
 
-    async def ask(self, urls: list[str]) -> list[Presence]:
+    async def survey_all(self) -> Survey:
+        """Ask every address in `join`."""
+        urls, failures = await resolve(self._settings.join, self._environment)
+        result = await survey(urls, self._presence(), self._environment)
+        return result._replace(silent={**failures, **result.silent})
+
+    async def ask_members(self, members: Collection[NodeId]) -> tuple[list[Presence], list[NodeId]]:
+        """Ask those of these members that are connected. Return their answers, and the silent ones."""
+        asked = {each.peer_urls[0]: each.id for each in self._connected() if each.id in members}
+        result = await survey(asked, self._presence(), self._environment, self._answer_seconds)
+        # One busy member must not delay the answers of the others. But perhaps all of them are slow.
+        was_short = self._answer_seconds == _FIRST_ANSWER_SECONDS
+        self._answer_seconds = ANSWER_SECONDS if was_short and result.silent else _FIRST_ANSWER_SECONDS
+        return [*filter(self._is_ours, result.found.values())], [asked[url] for url in result.silent]
+
+    async def _ask(self, urls: list[str]) -> list[Presence]:
         """Return the members of this history at these addresses, and report those of any other."""
         result = await survey(urls, self._presence(), self._environment)
         return [each for each in result.found.values() if self._is_ours(each)]
 
     async def _look(self) -> None:
         runtime = self._runtime
-        is_lost = self._is_displaced() or not self._has_leader()
+        is_lost = self._has_unrecorded_address() or not self._has_leader()
         has_all = bool(runtime.others) and all(map(runtime.is_connected, runtime.others))
         if has_all and not is_lost and not self._settings.bootstrap_expect:
             return
         urls, _ = await resolve(self._settings.join, self._environment)
         known = [] if is_lost else [each.peer_urls[0] for each in self._connected()]
-        found = await self.ask([url for url in urls if url not in (self._url, *known)])
+        found = await self._ask([url for url in urls if url not in (self._url, *known)])
         if is_lost:  # `join` need not list the leader.
             further = {peer.peer_urls[0] for each in found for peer in each.connected}
-            found += await self.ask(sorted(further - {self._url, *urls}))
+            found += await self._ask(sorted(further - {self._url, *urls}))
         entry = runtime.configuration.member(runtime.node_id)
-        if entry is not None and self._is_displaced() and not self._is_only_one:
+        if entry is not None and self._has_unrecorded_address() and not self._is_only_one:
             # The original may be neither in `join` nor connected to a member that is.
-            found += [each for each in await self.ask([*entry.peer_urls]) if each.member.id == entry.id]
+            found += [each for each in await self._ask([*entry.peer_urls]) if each.member.id == entry.id]
         self._check_for_original(found)
+        if any(each.replaces_caller for each in found):
+            reason = "this member's data is stale: its name has passed to another ID since"
+            raise SuspectDataError(SuspectData(reason, cause=LossCause.REPLACED))
         for each in found:
             self._meet(each)
         self._use_hints()
 
     def _check_for_original(self, found: list[Presence]) -> None:
-        own = self._own.member
+        own = self.own.member
         for each in found:
-            if each.member.id == own.id and self._is_displaced():
+            if each.member.id == own.id and self._has_unrecorded_address():
                 raise DataDirError(
                     f"{self._settings.data_dir}: this is a copy of member {own.label}, which is running at "
                     f"{each.member.peer_urls[0]}: stop that member first, or use an empty data directory"
@@ -157,40 +189,40 @@ class Locator:
             return False
         entry = runtime.configuration.member(hint.id)
         if entry is None:  # This member's own configuration may be out of date.
-            is_behind = self._is_displaced() or not self._has_leader()
+            is_behind = self._has_unrecorded_address() or not self._has_leader()
             return is_behind and hint.id not in runtime.configuration.removed
         return runtime.addresses.moved or entry.peer_urls != hint.peer_urls
 
-    async def _record_move(self) -> None:
+    def _has_replaced(self, caller: Presence) -> bool:
+        if not caller.expected or caller.has_leader or caller.last_index is None:
+            return False
         runtime = self._runtime
-        entry = runtime.configuration.member(runtime.node_id)
-        if entry is None or is_lost_voter(entry):
-            return
-        if self._is_displaced() and self._is_only_one and self._has_leader():
-            moved = replace(entry, peer_urls=self._settings.peer_urls)
-            update = (moved, *displaced_by(moved, runtime.configuration))
-            with suppress(RequestError):  # The next round tries again.
-                await runtime.change_membership(
-                    Change(update=update, expected_index=runtime.configuration_index)
-                )
-                _log.info("the cluster has recorded this member's new address, %s", self._url)
+        # A leader that was deposed without noticing lacks entries that the caller has.
+        is_current = runtime.leads(runtime.term) and 0 < caller.last_index <= runtime.commit_index
+        return is_replaced(runtime.committed_configuration, caller, is_current=is_current)
+
+    def _claimed_urls(self) -> tuple[str, ...]:
+        return self._settings.peer_urls if self._is_only_one and self._has_unrecorded_address() else ()
 
     def _presence(self) -> Presence:
         history, removed = self._history.current(), self._runtime.committed_configuration.removed
+        is_stopping = self._runtime.departure.is_near
         return replace(
-            self._own,
+            self.own,
             member=self._own_entry(),
             history=replace(history, landmarks=history.landmarks[-1:]),
             process=self._transport.handshaker.process,
             has_leader=self._has_leader(),
             claims_id=self._claims_id(),
-            may_vote=self._own.may_vote and self._runtime.halted is None,
+            may_vote=self.own.may_vote and self._runtime.halted is None and not is_stopping,
+            is_stopping=is_stopping,
+            last_index=self._runtime.raft.log.last_index,
             last_removed=removed[-1] if removed else 0,
         )
 
     def _own_entry(self) -> Member:
         """Return the entry that the leader adds if this member was evicted."""
-        wanted, member = self._settings.own, self._own.member
+        wanted, member = self._settings.own, self.own.member
         known = self._runtime.configuration.member(member.id) or member
         return replace(
             member,
@@ -203,9 +235,9 @@ class Locator:
         return tuple(Member(peer, "", (status.address,)) for peer, status in statuses if status.connected)
 
     def _claims_id(self) -> bool:
-        return not self._runtime.removed.done() and (self._is_only_one or not self._is_displaced())
+        return not self._runtime.removed.done() and (self._is_only_one or not self._has_unrecorded_address())
 
-    def _is_displaced(self) -> bool:
+    def _has_unrecorded_address(self) -> bool:
         """Return whether this member's log does not have it at its present address."""
         entry = self._runtime.configuration.member(self._runtime.node_id)
         return entry is None or self._url not in map(canonical, entry.peer_urls)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
@@ -20,13 +20,16 @@ from msgspec.structs import replace
 
 from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageError, UsageError, invariant
 from oarlock.host.advice import wording
-from oarlock.node import force_new_cluster, quarantine, rules
+from oarlock.node import discovery, force_new_cluster, quarantine, rules
 from oarlock.node.background_files import to_completion
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.force_new_cluster import locked
 from oarlock.node.history import describe, read_history
 from oarlock.node.instance import MemberIds, MemberInstance
 from oarlock.node.lobby import Lobby
+from oarlock.node.locator import Locator
+from oarlock.node.parting import pass_vote_on
 from oarlock.node.ports import (
     GROUP,
     Application,
@@ -45,6 +48,7 @@ from oarlock.node.suspect_data import (
     SuspectData,
     SuspectDataError,
     clear_suspicion,
+    forget_peers,
     remembered_peers,
     store_suspicion,
     stored_suspicion,
@@ -75,12 +79,12 @@ _JOIN_SECONDS = 10.0
 _NO_CLUSTER = (
     "This member has found no cluster to join. A new one is founded only when every address in `join` has "
     "answered, because a silent one may have the data: start those members, or remove their addresses. A DNS "
-    "name has to list all members, including those that are not ready"
+    "name has to list all members, including those that are not ready. If it has another address for this "
+    "member, give that one as peer_url"
 )
 _NO_MAJORITY = (
     "This member has found its cluster, which adds it once a majority of the voters is running: start those "
-    "that are down. If they have lost their data before the cluster has ever served, start all members with "
-    "empty data directories. Otherwise, recover the cluster from a member that has its data"
+    "that are down. If they have lost their data, recover the cluster from a member that has its data"
 )
 _LOGGED_MAX = 16
 _NO_PEERS = (
@@ -95,6 +99,18 @@ def _founded_by(founders: tuple[Member, ...]) -> Bootstrap:
     """Return the cluster that the first of these members founds. It has the founder's random ID."""
     configuration = Configuration(voters=tuple(each.id for each in founders), members=founders)
     return Bootstrap(founders[0].id, founders[0].id, configuration, is_agreed=True)
+
+
+async def _first_of(*works: Coroutine[None, None, None]) -> None:
+    """Run coroutines until one of them ends, and cancel the others."""
+    tasks = [asyncio.create_task(work) for work in works]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+    next(task for task in tasks if task in done).result()
 
 
 class Node:
@@ -138,7 +154,7 @@ class Node:
         self._logged: deque[str] = deque(maxlen=_LOGGED_MAX)
         """The lines that were logged since this member last participated."""
         self._deadline: asyncio.Timeout | None = None
-        self._stopping = False
+        self._stopping = self._has_parted = False
 
     # ---- Start, recovery and shutdown
 
@@ -183,14 +199,25 @@ class Node:
     async def close(self) -> None:
         """Transfer leadership and the vote, then close everything. Idempotent. Raises `StorageError`."""
         runtime = self.runtime
-        is_running = runtime is not None and not (runtime.failed.done() or runtime.removed.done())
-        if runtime is not None and is_running and (successor := await runtime.hand_over()):
+        if self.instance is None:
+            return
+        if runtime is not None and not (runtime.failed.done() or runtime.removed.done() or self._has_parted):
+            self._has_parted = True
+            try:
+                await self._part(runtime)
+            except asyncio.CancelledError:  # The caller has lost its patience with a busy learner.
+                await self.instance.parts.aclose()
+                raise
+        await self.instance.parts.aclose()
+
+    async def _part(self, runtime: Runtime) -> None:
+        runtime.departure.is_near = True
+        if successor := await runtime.hand_over():
             _log.info("transferred leadership to %x", successor)
-        if is_running and self.instance is not None and self.instance.healer is not None:
-            healer, self.instance.healer = self.instance.healer, None
-            await healer.pass_vote_on(has_disk=self._settings.data_dir is not None)
-        if self.instance is not None:
-            await self.instance.parts.aclose()
+        locator = self.instance and self.instance.locator
+        if locator and self._settings.bootstrap_expect and not runtime.departure.is_restart:
+            await pass_vote_on(runtime, locator)
+            await runtime.hand_over()  # Another member that stops may have made this one the leader.
 
     async def _close(self, error: BaseException) -> None:
         """Close the member after an error. The shutdown counts as clean if the disk state is known."""
@@ -548,12 +575,11 @@ class Node:
         runtime = instance.runtime
         runtime.describe = self._describe
         runtime.failed.add_done_callback(self._remember_failure)
-        if join_response is None and not runtime.configuration.voters:
+        if settings.bootstrap_expect and instance.locator is not None:
+            await self._finish_founding(instance, instance.locator)
+        elif join_response is None and not runtime.configuration.voters:
             # It crashed after joining but before writing a log, so it does not know its peers.
-            if not settings.bootstrap_expect:  # Otherwise, its `Locator` finds them.
-                await self._find_others(instance)
-            elif settings.data_dir is not None and self.identity.cluster_id == self.identity.member_id:
-                await self._abandon_founding(instance, settings.data_dir)
+            await self._find_others(instance)
         self.runtime = runtime
         await self._application.serve(runtime, instance.parts)
         instance.admission.on_admitted = partial(self._enter, State.SERVING)
@@ -590,9 +616,11 @@ class Node:
                         async with asyncio.timeout(_JOIN_SECONDS):
                             found = await self._request_join(decision.join, "", lost=False)
                     except TimeoutError:
-                        joining.waits("waiting for the cluster to add this member", _NO_MAJORITY)
+                        joining.waits(
+                            self._with_address("waiting for the cluster to add this member"), _NO_MAJORITY
+                        )
                 else:
-                    self._waiting = f"waiting for {decision.waits_for}"
+                    self._waiting = self._with_address(f"waiting for {decision.waits_for}")
                     report.waits(self._waiting, _NO_CLUSTER)
                     pause = min(1.5 * pause, _LOOK_SECONDS_MAX) if decision == previous else _LOOK_SECONDS
                     previous = decision
@@ -604,12 +632,53 @@ class Node:
         self._enter(State.STARTING)
         return found
 
-    async def _abandon_founding(self, instance: MemberInstance, path: Path) -> None:
-        """Give up the ID of a founder that crashed before it wrote its log, and so has admitted nobody."""
-        reason = "this member was stopped while it founded a cluster, and begins again"
+    def _with_address(self, text: str) -> str:
+        return f"{text}; this member is at {self._settings.peer_urls[0]}"
+
+    async def _finish_founding(self, instance: MemberInstance, locator: Locator) -> None:
+        """Wait for the first election of a new cluster. Raises `ReopenRequired` if there can be none."""
+        runtime, raft, report = instance.runtime, instance.runtime.raft, WaitingLog()
+
+        def is_over() -> bool:
+            has_entries = raft.log.last_index > BOOTSTRAP_INDEX or raft.snapshots.fetching is not None
+            return has_entries or runtime.failed.done() or runtime.removed.done()
+
+        async def until_over() -> None:
+            with suppress(Stopped):
+                await runtime.until(is_over)
+
+        async def until_failed() -> None:
+            while True:
+                await asyncio.sleep(_LOOK_SECONDS_MAX)
+                found = await locator.survey_all()
+                if discovery.founding_has_failed(locator.own, runtime.configuration.voters, found):
+                    return
+                absent = "".join(f", and for {url} ({why})" for url, why in sorted(found.silent.items()))
+                self._waiting = self._with_address(f"waiting for the first election{absent}")
+                report.waits(self._waiting, _NO_MAJORITY)
+
+        if is_over() or instance.history.current().id:
+            return
+        resume = runtime.pause_applying()  # A `Replica` that has applied an entry could not be reopened.
+        self._enter(State.JOINING, self._with_address("waiting for the first election"))
+        async with self._waiting_for(None):
+            await _first_of(until_over(), until_failed())
+        if runtime.failed.done():
+            raise runtime.failed.result()
+        if not is_over():
+            await self._abandon_founding(instance)
+        report.ends("the cluster has formed")
+        self._enter(State.STARTING)
+        asyncio.get_running_loop().call_soon(resume)  # As in any start, the application is served first.
+
+    async def _abandon_founding(self, instance: MemberInstance) -> None:
+        reason = "the founding of this member's cluster was interrupted, and begins again"
+        instance.transport.unregister(GROUP)  # It must not acknowledge an entry after the verdict.
         await instance.parts.aclose()
-        with locked(self._files, path):
-            await self._quarantine(path, SuspectData(reason, cause=LossCause.EMPTY))
+        if (path := self._settings.data_dir) is not None:
+            with locked(self._files, path):
+                forget_peers(self._files, path)
+                await self._quarantine(path, SuspectData(reason, cause=LossCause.EMPTY))
         raise ReopenRequired(reason)
 
     def _hold(self, reason: str) -> bool:
@@ -631,17 +700,13 @@ class Node:
             if not runtime.configuration.voters:
                 instance.transport.set_members(GROUP, members)
 
-        asking = asyncio.create_task(ask())
-        configured = asyncio.create_task(runtime.until(lambda: bool(runtime.configuration.voters)))
         try:
-            done, _ = await asyncio.wait((asking, configured), return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            asking.cancel()
-            configured.cancel()
-            await asyncio.gather(asking, configured, return_exceptions=True)
+            await _first_of(runtime.until(lambda: bool(runtime.configuration.voters)), ask())
+        except Stopped:
+            if not runtime.failed.done():
+                raise
         if runtime.failed.done():
             raise runtime.failed.result()
-        (configured if configured in done else asking).result()
         self._enter(State.STARTING)  # a join request may have been cancelled
 
     async def _join(self, own: NodeId = 0) -> JoinResponse:
@@ -682,7 +747,8 @@ class Node:
             QuarantineStatus(path=str(path), cause=it.cause, reason=it.reason, bytes=it.bytes, since=it.since)
             for path, it in self._quarantines.items()
         )
-        status = replace(status, state=self.state.value, quarantined=quarantined)
+        peer_url = next(iter(self._settings.peer_urls), "")
+        status = replace(status, state=self.state.value, peer_url=peer_url, quarantined=quarantined)
         if self.state is not State.SERVING and Step.OPEN not in status.starting:
             status = replace(status, starting=(Step.OPEN.value, *status.starting))
         if self.instance is None or self.runtime is None:

@@ -168,6 +168,12 @@ class JoinHandler:
     def _is_running(self, member: Member) -> bool:
         return member.id == self._member.node_id or self._member.is_connected(member.id)
 
+    def _absent_voters(self) -> str:
+        configuration = self._member.configuration
+        voters = [each for each in configuration.members if configuration.is_voter(each.id)]
+        absent = ", ".join(each.label for each in voters if not self._is_running(each))
+        return f" (not reachable: {absent})" if absent else ""
+
     def _free_address(self, holder: Member) -> HelloRejected:
         """Start to take an address from a member that is down. It records another one if it returns."""
         if self._is_running(holder):
@@ -250,7 +256,7 @@ class JoinHandler:
         except ChangeRefused as refusal:
             _log.debug("member %s was not added: %s", newcomer.label, refusal)  # another member was faster
         except RequestError as error:
-            self._add_problem = f"{error}. A majority of the voters must be running"
+            self._add_problem = f"{error}. A majority of the voters must be running{self._absent_voters()}"
         else:
             self._add_problem = ""
             _log.info("member %s (%x) has added itself", newcomer.label, newcomer.id)
@@ -292,6 +298,7 @@ class JoinHandler:
             return
         except RequestError as error:
             self._problem = f"{error}. A majority of the voters must be running, not counting the lost one"
+            self._problem += self._absent_voters()
         else:
             self._problem = ""
             _log.warning(

@@ -12,24 +12,22 @@ Those never promote themselves. Neither does a member that was a voter and has b
 
 from __future__ import annotations
 
-import asyncio
 import enum
-import logging
 from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
 
-from oarlock.errors import DataLost, RequestError, Stopped
+from oarlock.errors import DataLost, RequestError
 from oarlock.host.addresses import is_loopback, parse_peer_url
 from oarlock.raft.membership import MEMBERS_MAX
-from oarlock.raft.types import Change, Configuration, NodeId
+from oarlock.raft.types import Configuration, NodeId
+from oarlock.runtime.own_entry import has_free_seat
 from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.startup import AWAITS_VOTE
 from oarlock.storage.datadir import read_file
 from oarlock.storage.files import Files
 from oarlock.wire.handshake import Join
-
-_log = logging.getLogger("oarlock.node")
 
 VOTERS_DEFAULT = 5
 VOTER = "VOTER"
@@ -113,7 +111,7 @@ def was_voter(files: Files, directory: Path, member_id: NodeId) -> bool:
 
 
 class SelfPromotion:
-    """Makes a learner that has added itself a voter, when the cluster has too few voters.
+    """Decides whether a learner that has added itself wants a free seat, which `OwnEntry` then requests.
 
     Args:
         max_voters: the number of voters at which this member stays a learner.
@@ -125,34 +123,22 @@ class SelfPromotion:
         self._max_voters = max_voters
         self._on_voter = on_voter
         self._was_voter = False
-        self._changed = asyncio.Event()
+        runtime.own_entry.max_voters = self._wanted_voters
         runtime.configuration_observers.append(self._observe)
         self._observe(runtime.configuration)
 
-    def is_due(self) -> bool:
-        """Return whether this member is a learner, and the cluster has room for another voter."""
-        configuration = self._runtime.committed_configuration
-        if self._was_voter or configuration.joint or self._runtime.node_id not in configuration.learners:
-            return False
-        return len(configuration.voters) + len(configuration.joining) < self._max_voters
-
-    async def run(self, pause: float) -> None:
-        """Request the promotion whenever it is due, with this many seconds between two attempts."""
+    def problem(self) -> str:
+        """Return a reason for `health()` while this member has yet to take a free seat."""
         runtime = self._runtime
-        while not self._was_voter:
-            if not self.is_due():
-                self._changed.clear()
-                await self._changed.wait()
-                continue
-            change = Change(promote=(runtime.node_id,), expected_index=runtime.committed_configuration_index)
-            try:
-                runtime.check_state()  # A member that cannot apply the log should not vote.
-                await runtime.change_membership(change)
-            except RequestError as error:
-                if isinstance(error, Stopped) and runtime.halted is None:
-                    return
-                _log.debug("this member cannot become a voter yet: %s", error)
-            await asyncio.sleep(pause)
+        is_due = has_free_seat(runtime.committed_configuration, runtime.node_id, self._max_voters)
+        return AWAITS_VOTE if is_due and not self._was_voter else ""
+
+    def _wanted_voters(self) -> int:
+        try:
+            self._runtime.check_state()
+        except RequestError:
+            return 0  # A member that cannot apply the log should not vote.
+        return 0 if self._was_voter or self._runtime.departure.is_near else self._max_voters
 
     def _observe(self, configuration: Configuration) -> None:
         runtime = self._runtime
@@ -163,4 +149,3 @@ class SelfPromotion:
         ):
             self._was_voter = True
             self._on_voter()
-        self._changed.set()

@@ -116,3 +116,13 @@ def remembered_peers(directory: Path, files: Files | None = None) -> tuple[str, 
     """Return the addresses in the file PEERS; empty if it is missing or unreadable."""
     found = stored_peers(directory, files or RealFiles())
     return () if found is None else found.peer_urls
+
+
+def forget_peers(files: Files, directory: Path) -> None:
+    """Remove the file PEERS, so that a member without data is a new one. Raises `StorageError`."""
+    try:
+        if PEERS in files.list_dir(directory):
+            files.remove(directory / PEERS)
+            files.sync_dir(directory)
+    except OSError as error:
+        raise unusable(directory, error, f"cannot remove {PEERS}") from error

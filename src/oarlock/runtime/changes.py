@@ -14,10 +14,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass
-
-import msgspec
 
 from oarlock.errors import ChangeReason, ChangeRefused, NotLeader, RequestError, RequestTimeout, Stopped
 from oarlock.host.timeouts import wait_for
@@ -25,12 +24,10 @@ from oarlock.raft import Configuration, Index, NodeId, Raft, Role, Term
 from oarlock.raft.messages import ChangeMembershipReply
 from oarlock.raft.reconfiguration import check_change
 from oarlock.raft.transfer import choose_target
-from oarlock.raft.types import NOBODY, Change, Eviction, Member
-from oarlock.runtime.addresses import PeerAddresses, move
+from oarlock.raft.types import NOBODY, Change, Eviction
 from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.proposals import settle
-from oarlock.runtime.replacement import complete_replacement, predecessors
-from oarlock.runtime.settings import Host, MemberAttributes
+from oarlock.runtime.settings import Host
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -53,7 +50,6 @@ class ChangeRequests:
         number: the counter that numbers the requests. The counter's initial value must be random, so that
             replies to requests from before a restart do not match new ones.
         removed: a future that completes when this member is removed from the cluster.
-        peers: the members with their addresses from the startup settings.
     """
 
     raft: Raft
@@ -61,15 +57,10 @@ class ChangeRequests:
     conditions: ConditionWaiters
     number: int
     removed: asyncio.Future[str]
-    peers: Sequence[Member] = ()
 
     def __post_init__(self) -> None:
-        raft = self.raft
         self.explain_timeout: Callable[[], str] = lambda: ""
         self._clock = self.host.clock
-        # A lost voter has no address in the log, so fall back to the settings.
-        entries = (member for member in (*raft.configuration.members, *self.peers) if member.id == raft.id)
-        self._peer_urls = next((member.peer_urls for member in entries if member.peer_urls), ())
         self._requested: dict[int, asyncio.Future[ChangeMembershipReply]] = {}
         self._applied: deque[tuple[Index, Term]] = deque(maxlen=64)
         """The latest configuration entries that were applied locally."""
@@ -100,7 +91,11 @@ class ChangeRequests:
 
     async def check_change(self, change: Change, timeout: float) -> None:
         """Raise `ChangeRefused` if this member leads, and would refuse a change. Nothing is appended."""
-        request = _Request(change, self._clock() + timeout)
+        began = self._clock()
+        request = _Request(change, began + timeout)
+        # The core judges silence by the time of its latest input, which may be a heartbeat interval ago.
+        with suppress(TimeoutError):
+            await self.conditions.until(lambda: self.raft.now >= began, self.raft.config.election_timeout)
         while self.raft.role is Role.LEADER:
             try:
                 return check_change(self.raft, change)
@@ -288,113 +283,6 @@ class ChangeRequests:
                 f"member {successor:x} did not take over in time: {raft.id:x} remains the leader",
             )
         return raft.leader_id
-
-    # ---- This member's own entry
-
-    async def publish(self, own: MemberAttributes) -> None:
-        """Publish this member's name and addresses in the configuration, retrying indefinitely."""
-        raft = self.raft
-        delay = 2 * raft.config.election_timeout
-        refused = ""
-        fields = {field: value for field, value in msgspec.structs.asdict(own).items() if value is not None}
-        while True:
-            try:
-                await self.conditions.until(self._own_entry_applied, delay)
-                member = raft.configuration.member(raft.id)
-                if member is not None:
-                    changed = msgspec.structs.replace(member, **fields)
-                    if changed != member:
-                        # Compare-and-swap: an operator may be changing our addresses.
-                        seen = raft.configuration_index
-                        await self.change(Change(update=(changed,), expected_index=seen), 2 * delay)
-                    return
-            except TimeoutError:
-                continue
-            except Stopped:
-                return
-            except ChangeRefused as refusal:
-                if refusal.reason is ChangeReason.OUTDATED:
-                    await asyncio.sleep(raft.config.heartbeat_interval)
-                    continue
-                if str(refusal) != refused:
-                    refused = str(refusal)
-                    _log.warning("cannot publish this member's name and addresses: %s", refusal)
-                await asyncio.sleep(delay)
-            except RequestError as error:
-                _log.debug("this member's name and addresses are not published yet: %s", error)
-                await asyncio.sleep(delay)
-
-    async def record_move(self, addresses: PeerAddresses, is_connected: Callable[[NodeId], bool]) -> None:
-        """Record this member's new address in the configuration, retrying indefinitely."""
-        raft = self.raft
-        delay = raft.config.election_timeout
-        dialed = "the members that it finds through join. Only add_self or bootstrap_expect finds them"
-        if any(peer.id and peer.name for peer in self.peers):  # Only initial members have both.
-            dialed = (
-                "the addresses in initial_cluster, so every member's initial_cluster has to list all members"
-            )
-        _log.warning(
-            "this member has a new address. Until its cluster has recorded that, it dials only %s", dialed
-        )
-        while addresses.moved:
-            try:
-                if change := move(raft.configuration, raft.id, self.peers, is_connected):
-                    await self.change(
-                        msgspec.structs.replace(change, expected_index=raft.configuration_index), 2 * delay
-                    )
-            except Stopped:
-                return
-            except RequestError as error:
-                _log.debug("this member's move is not recorded yet: %s", error)
-            await asyncio.sleep(raft.config.heartbeat_interval)
-
-    def _own_entry_applied(self) -> bool:
-        """Return whether this member's entry in the configuration is committed and applied.
-
-        A member stores entries durably before it applies them, so a member that has published its name must
-        have had data. If a member with a published name starts with an empty data directory, it has lost its
-        data.
-        """
-        raft = self.raft
-        applied = raft.configuration_index <= raft.applied_index
-        return applied and raft.configuration.member(raft.id) is not None
-
-    def pending_replacement(self) -> Change | None:
-        """Return the change that `replace_lost_voters` would make now."""
-        return complete_replacement(self.raft.configuration, self.raft.id, self._peer_urls)
-
-    def awaits_promotion(self) -> bool:
-        """Return whether this member is neither a voter nor a permanent learner yet."""
-        own, configuration = self.raft.id, self.raft.configuration
-        is_joining = own not in configuration.ids or own in configuration.joining
-        # Until the last step is committed, a majority may still have to do without this member.
-        committed = self.raft.committed_configuration
-        is_unfinished = own in committed.joining or bool(predecessors(committed, own))
-        return is_joining or is_unfinished or self.pending_replacement() is not None
-
-    async def replace_lost_voters(self) -> None:
-        """Make this member a voter in place of its old ID, once the member has caught up.
-
-        If the old ID turns out to have its data, cancel the replacement instead.
-        """
-        raft = self.raft
-        delay = raft.config.election_timeout
-        while True:
-            try:
-                await self.conditions.until(self._own_entry_applied, delay)
-                change = self.pending_replacement()
-                if change is None:
-                    return
-                await self.change(change, 2 * delay)
-                own, other = "its own voter slot back", "the voter slot of its lost predecessor"
-                _log.info("this member is now a voter: it has taken %s", own if change.update else other)
-            except TimeoutError:
-                continue
-            except Stopped:
-                return
-            except RequestError as error:
-                _log.debug("this member cannot become a voter yet: %s", error)
-                await asyncio.sleep(delay)
 
 
 class _AlreadyApplied(Exception):

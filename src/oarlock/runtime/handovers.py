@@ -5,6 +5,7 @@ A *handover* is a transfer of the leadership, or a membership change that ends t
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -24,6 +25,18 @@ R = TypeVar("R")
 
 _HANDOVER_TIMEOUTS = 2
 """The election timeouts that a handover needs once the leader's job has stopped."""
+
+
+@dataclass
+class Departure:
+    """What is known about the coming stop of a member: see `oarlock.node.parting`."""
+
+    is_near: bool = False
+    """Whether the member expects to stop, and so takes no vote."""
+    is_restart: bool = False
+    """Whether it will start again at once, and so keeps its vote."""
+    offered_until: float = -math.inf
+    """Until when, on the loop's clock, a peer may still act on this member's offer to take its vote."""
 
 
 @dataclass(eq=False)

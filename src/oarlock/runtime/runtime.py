@@ -22,11 +22,12 @@ from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents, EventHistory
 from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.failure_detector import FailureDetector
-from oarlock.runtime.handovers import Handovers
+from oarlock.runtime.handovers import Departure, Handovers
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.leader_jobs import LeaderJobs, follow_priorities
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.out_of_band import OutOfBandChannel
+from oarlock.runtime.own_entry import OwnEntry
 from oarlock.runtime.ports import AdmissionCheck, LogStorage, SnapshotStorage, Transport
 from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
@@ -35,7 +36,7 @@ from oarlock.runtime.recovery import InitialState, recover
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
-from oarlock.runtime.startup import AWAITS_VOTE, Startup, Step
+from oarlock.runtime.startup import Startup, Step
 from oarlock.runtime.status import Difference, MachineStatus, Status, ended, hexadecimal, member_status
 
 _log = logging.getLogger("oarlock.runtime")
@@ -86,6 +87,8 @@ class Runtime:
             entries in larger batches.
         on_overdue: called with the `request` and the term of a command that was sent, but has timed out.
         jobs: the work that the application does as the leader, which stops before a planned handover.
+        own_entry: keeps this member's entry in the configuration up to date. It is set by `start`.
+        departure: what is known about this member's coming stop.
         explain_timeout: returns the reason why membership changes time out, if it is known.
         has_requests: whether this member was given a client's command since its start.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
@@ -119,13 +122,10 @@ class Runtime:
         self.describe: Callable[[Status], Status] = lambda status: status
         self.startup = startup = Startup()
         startup.require(Step.CATCH_UP, lambda: math.isfinite(self._reads.fresh_at))
-        startup.require(
-            Step.PUBLISH, lambda: own is None or bool(self._publishing and self._publishing.done())
-        )
+        startup.require(Step.PUBLISH, lambda: self.own_entry.unpublished is None)
         startup.require(Step.MOVE, lambda: not self._addresses.moved)
-        startup.require_for_health(
-            Step.PROMOTION, lambda: AWAITS_VOTE if self._changes.awaits_promotion() else ""
-        )
+        startup.require_for_health(Step.PROMOTION, lambda: self.own_entry.role_problem())
+        self.departure = Departure()
         self.is_watched: Callable[[], bool] = lambda: True
         self.on_overdue: Callable[[Any, Term], None] = lambda request, term: None
         self.explain_timeout: Callable[[], str] = lambda: ""
@@ -157,9 +157,8 @@ class Runtime:
         self._changes: ChangeRequests
         self._handovers: Handovers
         self._addresses: PeerAddresses
-        self._moving: asyncio.Task[None] | None = None
-        self._publishing: asyncio.Task[None] | None = None
-        self._replacing: asyncio.Task[None] | None = None
+        self.own_entry: OwnEntry
+        self._updating_entry: asyncio.Task[None] | None = None
         self._following_priorities: asyncio.Task[None] | None = None
         self._failure_detector: FailureDetector | None = None
         self._closed = False
@@ -225,14 +224,7 @@ class Runtime:
         if snapshots is not None:
             self._transport.serve_snapshots(self._group, self._snapshots.open)
         ready_loop.schedule()
-        # These tasks are independent, because publishing blocks for as long as another member has the name.
-        self._replacing = self._loop.create_task(self._changes.replace_lost_voters())
-        if self._addresses.moved:
-            self._moving = self._loop.create_task(
-                self._changes.record_move(self._addresses, self.is_connected)
-            )
-        if self._own is not None:
-            self._publishing = self._loop.create_task(self._changes.publish(self._own))
+        self._updating_entry = self.spawn(self.own_entry.run())
 
     async def _begin(self) -> None:
         """Start participating once the peers have confirmed that this member has not lost its data."""
@@ -306,10 +298,13 @@ class Runtime:
             raft, host, machine, snapshots, self._transport, group, self._snapshots.installed
         )
         number = host.random.getrandbits(48)
-        self._changes = ChangeRequests(raft, host, self._conditions, number, self.removed, self._peers)
+        self._changes = ChangeRequests(raft, host, self._conditions, number, self.removed)
         self._changes.explain_timeout = lambda: self.explain_timeout()
         self._handovers = Handovers(raft, host, self._transport, self._conditions, self._changes, self.jobs)
         self._addresses = PeerAddresses(raft, self._transport, group, self._peers, self._settled)
+        self.own_entry = OwnEntry(
+            raft, self._changes, self._addresses, self._peers, self._own, self.is_connected
+        )
         self._transport.connection_observers.append(self._events.connection)
         self._applier = applier = Applier(
             raft,
@@ -362,7 +357,7 @@ class Runtime:
                 self._failure_detector.stop()
             await self._ready_loop.close()
             self._addresses.close()
-            for task in (self._replacing, self._moving, self._publishing, self._following_priorities):
+            for task in (self._updating_entry, self._following_priorities):
                 if task is not None:
                     task.cancel()
                     await asyncio.wait([task])
@@ -707,8 +702,7 @@ class Runtime:
             observer(self.raft.configuration)
         if self.raft.removed:
             self._was_removed("its removal was committed")
-        elif self._replacing and self._replacing.done() and self._changes.pending_replacement() is not None:
-            self._replacing = self._loop.create_task(self._changes.replace_lost_voters())
+        self.own_entry.wake()
 
     def _was_removed(self, how: str) -> None:
         if not (self.removed.done() or self.failed.done()):

@@ -44,6 +44,10 @@ UNSENT_BYTES_MAX = 128 << 10
 the peer would take them for a sign of life."""
 UNACKNOWLEDGED_SECONDS_MAX = 10
 """A connection is closed if sent data stays unacknowledged for this long: the peer lost power or network."""
+SILENCE_CHECK_SECONDS = 2.0
+SILENT_CHECKS_MAX = 10
+"""A running peer sends and returns an echo every five seconds. A proxy, however, keeps acknowledging data
+after the host behind it has died, and that connection would keep the peer's next process out."""
 _NO_SECRET_WITHOUT_CODE = HelloRejected(  # compat-peer: 0.5
     "only one of the two members has a secret: give all members the same secret"
 )
@@ -93,6 +97,7 @@ class OutboundConnection(asyncio.Protocol):
         """None until the handshake has been accepted."""
         self._ack_timeout: AckTimeout | None = None
         self._silence_max = silence_max
+        self._silent_checks = self._inbound_bytes = 0
         self._reader = FrameReader(HANDSHAKE_BYTES_MAX)
         self._transport: asyncio.Transport
 
@@ -148,6 +153,21 @@ class OutboundConnection(asyncio.Protocol):
         self._rtt_probe.ping()
         return is_paused
 
+    def drop_if_silent(self, inbound_bytes: int) -> bool:
+        """End the connection if the peer has sent nothing during many calls, and return whether it has.
+
+        Calls are counted instead of seconds, so that a pause of this process is not taken for silence.
+
+        Args:
+            inbound_bytes: how much the peer has sent on its own connections so far.
+        """
+        self._silent_checks = self._silent_checks + 1 if inbound_bytes == self._inbound_bytes else 0
+        self._inbound_bytes = inbound_bytes
+        if self._silent_checks <= SILENT_CHECKS_MAX:
+            return False
+        self._fail(TimeoutError("the peer's process has stopped responding"))
+        return True
+
     def expect_late_acknowledgements(self) -> None:
         if self._ack_timeout is not None:
             self._ack_timeout.postpone()
@@ -167,6 +187,7 @@ class OutboundConnection(asyncio.Protocol):
         self._transport.write(encode_handshake(self._hello))
 
     def data_received(self, data: bytes) -> None:
+        self._silent_checks = 0
         try:
             for frame in self._reader.feed(data):
                 if self._rtt_probe is not None and frame.kind == FrameKind.ECHO:

@@ -113,6 +113,7 @@ class Link:
         self._dropped = 0
         self._last_error = ""
         self._secrets_differ = False
+        self._has_exited = False
         self._on_lost = on_lost
         self._on_removed = on_removed
         self._on_connection = on_connection
@@ -160,6 +161,7 @@ class Link:
             sent_bytes=self._sent_bytes,
             unlogged_renewals=connection is not None and connection.accepted.result().unlogged_renewals,
             secrets_differ=self._secrets_differ,
+            has_exited=self._has_exited,
         )
 
     def set_addresses(self, addresses: tuple[Address, ...]) -> None:
@@ -193,7 +195,7 @@ class Link:
 
     def heard_from(self) -> None:
         """Handle an inbound connection from the peer: if the link is backing off, redial immediately."""
-        self.present = True
+        self.present, self._has_exited = True, False
         self._wake.set()
 
     def receiving(self) -> None:
@@ -204,6 +206,10 @@ class Link:
     def probe(self) -> bool:
         """Return whether the peer's process is paused: see `TcpTransport.probe`."""
         return self._connection is not None and self._connection.probe()
+
+    def drop_if_silent(self, inbound_bytes: int) -> bool:
+        """End a connection that leads to no process any more: see `OutboundConnection.drop_if_silent`."""
+        return self._connection is not None and self._connection.drop_if_silent(inbound_bytes)
 
     def inbound_lost(self) -> None:
         """Handle the loss of the peer's inbound connection.
@@ -330,6 +336,8 @@ class Link:
         elif why != self._last_error:
             level = logging.WARNING if isinstance(error, LookupHangs) else logging.INFO
             _log.log(level, "peer %s at %s is unreachable: %s", self.name, self._address, why)
+        if refusals >= len(self._addresses):
+            self._has_exited = True  # This lasts, because the address of a container falls silent soon after.
         if not self._probes:
             return
         if refusals >= len(self._addresses):
@@ -356,7 +364,7 @@ class Link:
     def _connected(self, connection: OutboundConnection) -> None:
         self._connection = connection
         self._connected_at = self._loop.time()
-        self.present = True
+        self.present, self._has_exited = True, False
         self._probes = 0
         self._connecting = False
         self._last_error = ""

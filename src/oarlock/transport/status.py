@@ -32,3 +32,5 @@ class PeerStatus(NamedTuple):
     """Whether the peer is connected and supports lease renewals that bypass the Raft log."""
     secrets_differ: bool = False
     """Whether the latest attempt failed because the two members do not have the same secret."""
+    has_exited: bool = False
+    """Whether all of the peer's addresses have refused a connection, and nothing was heard of it since."""

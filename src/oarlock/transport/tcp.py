@@ -27,7 +27,7 @@ from oarlock.raft.types import Member, NodeId
 from oarlock.tls import Acceptor, stop_listening
 from oarlock.tls.secret import SecretContext
 from oarlock.transport.base import BaseTransport
-from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX
+from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX, SILENCE_CHECK_SECONDS
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.inbound import InboundHandler, messages_in
 from oarlock.transport.joining import STARTING
@@ -120,6 +120,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._inbound = InboundHandler(self, silence_max)
         self._servers: list[asyncio.Server] = []
         self._acceptors: list[Acceptor] = []
+        self._silence_timer: asyncio.TimerHandle | None = None
         self._running = False
         self._closed = False
 
@@ -304,6 +305,14 @@ class TcpTransport(BaseTransport[_Addresses]):
                 keep_from_children(socket)
         self._running = True
         self._update_links()
+        self._drop_silent_peers()
+
+    def _drop_silent_peers(self) -> None:
+        for peer, link in self._links.items():
+            if link.drop_if_silent(self._inbound.received[peer]):
+                self._inbound.drop(peer)
+        seconds = max(SILENCE_CHECK_SECONDS, self._link_settings.silence_max)
+        self._silence_timer = asyncio.get_running_loop().call_later(seconds, self._drop_silent_peers)
 
     async def close(self) -> None:
         """Close every connection and stop listening. Idempotent."""
@@ -311,6 +320,8 @@ class TcpTransport(BaseTransport[_Addresses]):
             return
         self._closed = True
         self._running = False
+        if self._silence_timer is not None:
+            self._silence_timer.cancel()
         self._unregister_all()
         self._update_links()
         for writer in self._fetches:

@@ -133,7 +133,7 @@ class Presence(msgspec.Struct, frozen=True, array_like=True):
     """Its `bootstrap_expect`, or 0."""
     may_vote: bool = True
     agreed: int = 0
-    """Without data: a digest of the candidates that it has found, or 0. See `oarlock.node.discovery`."""
+    """Without data: a digest of the empty members that it has found, or 0: see `oarlock.node.discovery`."""
     process: int = 0
     has_leader: bool = False
     claims_id: bool = False
@@ -143,6 +143,12 @@ class Presence(msgspec.Struct, frozen=True, array_like=True):
     connected: tuple[Member, ...] = ()
     """In a reply to a member of the same history: the peers to which it is connected, and where."""
     has_disk: bool = True
+    is_stopping: bool = False
+    """Release 0.6 neither sends nor reads the fields from here on."""
+    last_index: int | None = None
+    """With data: where its log ends."""
+    replaces_caller: bool = False
+    """In a reply to a member of the same history: whether that member has had another ID since."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=1):

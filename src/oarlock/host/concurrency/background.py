@@ -28,6 +28,7 @@ Ts = TypeVarTuple("Ts")
 
 EXIT_SECONDS = 3.0
 """Timeout for releasing locks and closing replicas that are still in use at exit."""
+_longer_exits: set[float] = set()
 
 _log = logging.getLogger("oarlock.sync")
 
@@ -171,6 +172,11 @@ def hold(coroutine: Coroutine[Any, Any, None], *, last: bool = False) -> asyncio
     return task
 
 
+def allow_at_exit(seconds: float) -> None:
+    """Let the cleanup at exit take up to this long, in this process and its forked children."""
+    _longer_exits.add(seconds)
+
+
 def _clean_up() -> None:
     async def clean_up() -> None:
         for phase in (False, True):
@@ -180,7 +186,7 @@ def _clean_up() -> None:
                 await asyncio.wait(tasks, timeout=None if phase else EXIT_SECONDS / 2)
 
     if _here().held:
-        post(clean_up).wait(EXIT_SECONDS)
+        post(clean_up).wait(max(_longer_exits, default=EXIT_SECONDS))
 
 
 atexit.register(_clean_up)

@@ -61,7 +61,8 @@ def _ignored_argument(origin: BootstrapArguments, runtime: Runtime) -> str:
     if runtime.node_id not in configuration.ids or configuration.removed:
         return ""  # The arguments may describe an earlier or a later membership.
     if bootstrap is None:
-        return "join" if not runtime.others and origin.bootstrap_expect != 1 else ""
+        # With `bootstrap_expect`, the others join a member that is alone, as after a restore.
+        return "" if runtime.others or origin.bootstrap_expect else "join"
     names = {each.name for each in configuration.members}
     lists_strangers = any(each.name not in names for each in origin.members)
     return "initial_cluster" if lists_strangers and bootstrap.cluster_id != runtime.cluster_id else ""

@@ -16,15 +16,17 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import DataDirError, UsageError
-from oarlock.host.addresses import is_loopback, parse_peer_url
+from oarlock.host.addresses import advertised_urls, is_loopback, parse_peer_url
 from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
+from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.library.connections import secret_mismatch
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import DEFAULT_TOKEN, BootstrapArguments
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.argument_warnings import warn_about_cluster, warn_if_loopback
 from oarlock.library.member.handover import when_released
+from oarlock.library.member.listed_address import listed_host
 from oarlock.library.member.monitoring import MoreMetrics, serve_pages
 from oarlock.library.member.tie_breaker import pass_leadership_on
 from oarlock.library.security import ServeSettings
@@ -32,6 +34,7 @@ from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.pause_findings import StarvationLog
 from oarlock.node.node import Node
+from oarlock.node.parting import STOP_SECONDS
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.node.self_adding import Callers
 from oarlock.raft import Config, Member
@@ -83,6 +86,8 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     tie_breaker: bool = False
     unload: Callable[[], list[Any]] | None = None
     """See `CheckedMachine.unload`. It is only for a state machine that no application reads directly."""
+    guesses_address: bool = False
+    """Whether the host in the peer URL is only that of the default route, because no argument has one."""
 
     def __post_init__(self) -> None:
         needs = "needs tls=oarlock.Certificates(cert_file=…, key_file=…)"
@@ -127,7 +132,28 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         self._warn_if_in_the_clear()
         await warn_if_loopback(self.address)
         machine.unload = self.unload
+        if self.origin.bootstrap_expect:
+            allow_at_exit(STOP_SECONDS)
         return await when_released(self.data_dir, lambda: self._start(machine, parts, metrics, describe))
+
+    async def at_listed_address(self) -> Assembly:
+        """Return these settings with the address that DNS has for this machine, in place of a guessed one."""
+        if not self.guesses_address:
+            return self
+        replace, guess = msgspec.structs.replace, parse_peer_url(self.origin.peer_url)
+        host, address = await listed_host(self.origin.join, guess.host), self.address
+        if address.host == guess.host:
+            address = address._replace(host=host)
+        elif (":" in host) != (":" in address.host):
+            return self  # It listens on all addresses, but only on those of the other family.
+        url, serving = str(guess._replace(host=host)), self.serving
+        return replace(
+            self,
+            origin=replace(self.origin, peer_url=url),
+            address=address,
+            own=replace(self.own, client_urls=advertised_urls(self.monitor, url)),
+            serving=serving and replace(serving, advertised=advertised_urls(serving.serve, url)),
+        )
 
     def _warn_if_in_the_clear(self) -> None:
         if self.secrets is not None:

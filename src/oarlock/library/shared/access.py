@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import socket
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -14,9 +15,10 @@ from typing import NoReturn, cast
 from msgspec.structs import replace
 
 from oarlock.errors import OarlockError, RequestTimeout, Stopped, UsageError
+from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.library import type_reference
-from oarlock.library.access import NOT_STARTED, ClusterView, MemberAccess
+from oarlock.library.access import CLOSED, NOT_STARTED, ClusterView, MemberAccess
 from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.access import LinkAccess
@@ -34,6 +36,7 @@ from oarlock.machine import MachineAdapter
 from oarlock.machine.evolution.compatibility import ClassSchema
 from oarlock.machine.levels import OLDEST_PEER_LEVEL
 from oarlock.machine.recent_commands import CommandRecord
+from oarlock.node.parting import STOP_SECONDS
 from oarlock.raft import Configuration
 from oarlock.runtime.status import Status, ended
 
@@ -72,6 +75,7 @@ class SharedLink(Link):
         self._start = encode(start)
         self._greeting = frame(0, start.greeting)
         self._accepted: Channel | None = None
+        self._heals = start.greeting.settings.origin.bootstrap_expect > 0
         self._batches: dict[int, asyncio.Task[CommandBatch]] = {}
         """The requests for commands by their index. Listeners that are equally far share one."""
 
@@ -111,11 +115,28 @@ class SharedLink(Link):
         try:
             await self.loop.create_unix_connection(lambda: channel, sock=connection)
             await asyncio.wait([channel.closed])
+        except asyncio.CancelledError:
+            if self._heals and self._accepted is channel and not channel.is_closed:
+                await self._wait_for_release(channel, connection)
+            raise
         finally:
             self._disconnected(channel)
         if isinstance(error := channel.closed.result(), OarlockError):
             raise error
         return self._accepted is channel
+
+    async def _wait_for_release(self, channel: Channel, connection: socket.socket) -> None:
+        """Close this side of the connection, and wait until the member has closed the other.
+
+        A container ends with its workers, so a member that has a vote to pass on holds the last one back.
+        """
+        with suppress(OSError), connection.dup() as copy:  # `TimeoutError` is an `OSError`.
+            self._disconnected(channel)
+            self._reject(Stopped(CLOSED))
+            copy.shutdown(socket.SHUT_WR)
+            async with asyncio.timeout(STOP_SECONDS):
+                while await self.loop.sock_recv(copy, 1 << 16):
+                    pass
 
     def _on_notice(self, channel: Channel, notice: object) -> None:
         if isinstance(notice, Failure):
@@ -198,6 +219,8 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         )
         self._start = Start(os.fsencode(self._directory), greeting, Program.current(), assembly.secrets)
         self._removals: Removals = {}
+        if assembly.origin.bootstrap_expect:
+            allow_at_exit(STOP_SECONDS)
         super().__init__(Interface(machine.backend.machine), assembly.limits.request_timeout)
 
     def _new_link(self) -> SharedLink:

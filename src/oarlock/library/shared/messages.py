@@ -104,6 +104,8 @@ def _different_field(one: msgspec.Struct, other: msgspec.Struct) -> str:
             continue
         if name == "fork" and {ours, theirs} == {None, True}:  # compat-peer: 0.5, whose default is True
             continue
+        if name == "guesses_address":  # compat-peer: 0.6, which lacks it
+            continue
         if isinstance(ours, msgspec.Struct) and type(ours) is type(theirs):
             return _different_field(ours, theirs)
         return name

@@ -109,11 +109,13 @@ async def _run(
     except OarlockError as error:
         await _refuse(error, listener)
         return
+    service = SharedService(access, start.greeting)
     try:
-        await SharedService(access, start.greeting).serve(listener)
+        await service.serve(listener)
     finally:
         access.refuse()
         await access.close()
+        service.release_worker()
 
 
 async def _refuse(error: OarlockError, listener: socket.socket) -> None:

@@ -15,6 +15,7 @@ from typing import cast
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS, Stopped, UsageError
+from oarlock.host.forks import keep_from_children
 from oarlock.library.access import ClusterView
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.member.service import Connection, Service
@@ -22,6 +23,7 @@ from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, Listen, 
 from oarlock.library.shared.messages import Hello, StatusUpdate, decode_greeting
 from oarlock.library.source_code import code_of
 from oarlock.machine.levels import LEVEL
+from oarlock.node.parting import may_pass_vote
 from oarlock.wire.framing import FRAME_BYTES_MAX
 
 _log = logging.getLogger("oarlock.library")
@@ -51,6 +53,9 @@ class SharedService(Service):
         self._builds: dict[Connection, str] = {}
         self._early: set[Connection] = set()
         """The workers that have connected before the epoch was logged, and so may know an earlier one."""
+        self._departure = access.started().departure
+        self._held: socket.socket | None = None
+        """The connection of the last worker, which waits for its end: see `SharedLink._wait_for_release`."""
         self._linger = LINGER_SECONDS
         self._exit = asyncio.Event()
         self._loop = asyncio.get_running_loop()
@@ -86,6 +91,8 @@ class SharedService(Service):
         if self._epoch is None:
             self._early.add(connection)
         self._timer.cancel()
+        self._departure.is_near = False
+        self.release_worker()
         self._exit_if_outdated()
         if not self._exiting:
             connection.notify(frame(0, self._current_update()))
@@ -98,7 +105,21 @@ class SharedService(Service):
         if self._codes.pop(connection, None) is not None and not self._exit.is_set():
             if not self._codes:
                 self._timer = self._loop.call_later(self._linger, self._exit.set)
+                self._prepare_to_stop(connection)
             self._exit_if_outdated()
+
+    def release_worker(self) -> None:
+        """Let the last worker exit, because the member has stopped, or has another worker."""
+        if self._held is not None:
+            self._held.close()
+            self._held = None
+
+    def _prepare_to_stop(self, last: Connection) -> None:
+        self._departure.is_near = True
+        expected = self._greeting.settings.origin.bootstrap_expect
+        if expected and may_pass_vote(self._access.started(), expected):
+            self._held = held = last.transport.get_extra_info("socket").dup()
+            keep_from_children(held)
 
     def knows_epoch(self, connection: Connection) -> bool:
         return connection not in self._early
@@ -137,6 +158,7 @@ class SharedService(Service):
         deserted = codes.isdisjoint({own, self._greeting.code})
         if codes - {own} and (deserted or code_of(self._access.sources) != own):
             _log.warning("the code of the state machine has changed, so the shared member restarts")
+            self._departure.is_restart = True
             self._exit.set()
 
     @property

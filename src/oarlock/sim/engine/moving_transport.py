@@ -14,11 +14,12 @@ from oarlock.raft.messages import Message
 from oarlock.raft.types import Member, NodeId
 from oarlock.sim.engine.network import Reply
 from oarlock.sim.engine.transport import Frame, SimTransport, host_at, url_of
+from oarlock.transport.dialing import SILENCE_CHECK_SECONDS, SILENT_CHECKS_MAX
 from oarlock.transport.status import PeerStatus
 from oarlock.wire.handshake import Hello, HelloAccepted
 
 _SILENT_HELLOS_MAX = 3
-_PAUSED_HELLOS_MAX = 20
+_PAUSED_HELLOS_MAX = SILENT_CHECKS_MAX * SILENCE_CHECK_SECONDS
 """The kernel of a paused process acknowledges packets, so its connections last longer."""
 
 
@@ -54,7 +55,8 @@ class MovingTransport(SimTransport):
         super().send(group, [each for each in messages if each.to in self._links])
 
     def _status(self, peer: NodeId, host: str) -> PeerStatus:
-        return PeerStatus(peer in self._links, url_of(host), "", 0, 0)
+        has_exited = self._refusing.get(peer, set()).issuperset(self._addresses(peer))
+        return PeerStatus(peer in self._links, url_of(host), "", 0, 0, has_exited=has_exited)
 
     def _addresses(self, peer: NodeId) -> list[str]:
         return list(dict.fromkeys((*self._listed.get(peer, ()), *self._announced.get(peer, ()))))
