@@ -75,7 +75,7 @@ def test_the_shop_gets_its_variables_and_a_name_that_lists_all_members() -> None
         assert member["environment"]["JOIN"] == f"http://{member['networks']['default']['aliases'][0]}:7001"
     service, pods, _ = yaml.safe_load_all((DEPLOY / "shop/kubernetes.yaml").read_text())
     [container] = pods["spec"]["template"]["spec"]["containers"]
-    variables = {each["name"]: each["value"] for each in container["env"]}
+    variables = {each["name"]: each["value"] for each in container["env"] if "value" in each}
     assert variables.keys() == needed
     assert variables["JOIN"] == f"http://{service['metadata']['name']}:7001"
     assert (service["spec"]["clusterIP"], service["spec"]["publishNotReadyAddresses"]) == ("None", True)

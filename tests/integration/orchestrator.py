@@ -177,9 +177,29 @@ def upgrade(fleet, python):
     fleet.check("all restart at new addresses")
 
 
+def roll_back(fleet, python):
+    place = EQUAL | {"pause": 0.05, "leaves": False, "auto_upgrade": False}
+    fleet.start(*"abcd", python=python, place=place)
+    fleet.check("0.6 founds")
+    for what, release in (("upgrade", sys.executable), ("rollback", python)):
+        for name in "abcd":
+            fleet.terminate(name)
+            fleet.start(name, python=release, place=place)
+        fleet.check(f"rolling {what}, to new addresses")
+    for what, release, old, new in (
+        ("upgrade", sys.executable, "abcd", "efg"),
+        ("rollback", python, "efg", "hij"),
+    ):
+        fleet.start(*new, python=release, place=place)
+        for name in old:
+            fleet.terminate(name)
+        fleet.check(f"blue-green {what}")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--upgrade", metavar="PYTHON", help="instead upgrade from this Python's Oarlock 0.5")
+    parser.add_argument("--roll-back", metavar="PYTHON", help="instead upgrade from its 0.6, and go back")
     parser.add_argument("--members", type=int, default=10, help="how many start at once")
     options = parser.parse_args()
     if os.getpid() != 1:  # The namespace of processes ends all members together with this one.
@@ -189,6 +209,8 @@ def main():
     print(f"the logs are in {directory}", flush=True)
     if options.upgrade:
         upgrade(Orchestrator(directory), options.upgrade)
+    elif options.roll_back:
+        roll_back(Orchestrator(directory), options.roll_back)
     else:
         deploy(Orchestrator(directory), options.members)
 

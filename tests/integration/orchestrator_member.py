@@ -37,16 +37,18 @@ def main():
     logging.basicConfig(level="INFO", format="%(asctime)s %(levelname)s %(message)s")
     leaving = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: leaving.set())
-    with Replica(Ledger(), **json.loads(sys.argv[1])) as replica:
+    arguments = json.loads(sys.argv[1])
+    pause, leaves = arguments.pop("pause", 2.0), arguments.pop("leaves", True)
+    with Replica(Ledger(), **arguments) as replica:
         for number in itertools.count():
-            if leaving.wait(2.0):
-                return replica.leave()
+            if leaving.wait(pause):
+                return replica.leave() if leaves else None
             members = {each.name: each.voter for each in replica.members}
             tell(healthy=bool(replica.health()), cluster=replica.status().cluster_id, members=members)
             with suppress(oarlock.RequestError):
                 entry = f"{os.getpid()}/{number}"
                 tell(acknowledged=[replica.within(5).submit(Ledger.add, entry), entry])
-                if number % 2 == 0:
+                if number % round(4 / pause) == 0:
                     tell(entries=replica.within(5).query(Ledger.read))
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import math
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
+import uvicorn
 
 import oarlock
 from oarlock.library.identity import BootstrapArguments
@@ -333,11 +335,43 @@ async def test_a_replaced_member_that_meets_its_former_volume_rejoins(fleet, tmp
     fleet.places = {"c": "x"}
     await fleet.start("c")
     await fleet.until_recorded()
+    await until(
+        lambda: all(len(fleet[name]._access.started()._transport.peer_status()) == 2 for name in "ab")
+    )
     await fleet.stop("c")
     fleet.places = {"c": place}
     await fleet.start("c", data_dir=tmp_path / "former")
     await fleet.until_recorded()
     assert await fleet["c"].query(Counter.read) == 7
+
+
+async def test_empty_members_join_one_that_was_restored(fleet, tmp_path, caplog):
+    fleet.listed = "d"
+    await fleet.start("d", bootstrap_expect=1)
+    await fleet["d"].submit(Counter.add, 7)
+    await fleet["d"].backup(tmp_path / "backup")
+    await fleet.stop("d")
+    oarlock.restore(tmp_path / "backup", tmp_path / "a", name="a", initial_cluster={"a": fleet.url("x")})
+    fleet.listed = "abc"
+    await fleet.start("abc")
+    await fleet.until_voters("abc")
+    await fleet.until_recorded()
+    assert await fleet["c"].query(Counter.read) == 7
+    assert "empty data directory" not in caplog.text
+
+
+async def test_a_member_stops_waiting_when_uvicorn_is_told_to_stop(fleet, waits):
+    server = uvicorn.Server(uvicorn.Config("unused:app", log_config=None))
+    previous = signal.signal(signal.SIGTERM, server.handle_exit)
+    try:
+        starting = asyncio.create_task(fleet.start("a"))
+        await until(lambda: len(waits) > 4)
+        assert not starting.done()
+        signal.raise_signal(signal.SIGTERM)
+        with pytest.raises(oarlock.Stopped, match="told to stop"):
+            await starting
+    finally:
+        signal.signal(signal.SIGTERM, previous)
 
 
 @pytest.mark.parametrize("text", ["{},{}", " {}, {},", "\ufeff{}\r\n\r\n{}\n", "{}\t{}"])

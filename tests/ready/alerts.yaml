@@ -36,3 +36,12 @@ tests:
             exp_annotations:
               summary: cache has used 90% of its budget
               description: "Remove items, or raise the budget: writes that would exceed it are refused."
+  - interval: 30s
+    input_series:
+      - {series: 'oarlock_conflicts{job="oarlock",instance="a"}', values: 0 1 0x10 3x10}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 3m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="OarlockTwoClusters"}', value: 1}
