@@ -13,6 +13,7 @@ import msgspec
 from oarlock.errors import Stopped, UsageError
 from oarlock.host.addresses import advertised_urls
 from oarlock.host.unix import require_unix
+from oarlock.host.web_servers import unless_server_stops
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.applied_commands import AppliedCommands
 from oarlock.library.events import ClusterChanges
@@ -219,8 +220,10 @@ class Replica(ClusterHandle[M]):
         self._adapter = _adapter_for(NoState() if machine is None else machine, shared)
         machine = cast(M, self._adapter.backend.machine)
         self._name = name
-        if bootstrap_expect is not None and join is not None and initial_cluster is None:
-            peer_url = peer_url or own_peer_url(join, listen)
+        guesses_address = False
+        if bootstrap_expect is not None and join is not None and initial_cluster is None and not peer_url:
+            peer_url = own_peer_url(join, listen)
+            guesses_address = peer_url != listen
         add_self = bool(add_self) or bootstrap_expect is not None
         origin = BootstrapArguments.of(
             name, either_token(token, cluster_token), initial_cluster, join, peer_url, add_self=add_self
@@ -229,6 +232,7 @@ class Replica(ClusterHandle[M]):
         address = parse_peer_url(origin.peer_url if listen is None else listen)
         assembly = Assembly(
             origin=origin,
+            guesses_address=guesses_address,
             data_dir=None
             if data_dir is None
             else Path(data_dir).absolute(),  # so that `os.chdir` has no effect
@@ -290,9 +294,11 @@ class Replica(ClusterHandle[M]):
             IncompatibleCode: The state machine cannot read the snapshot, lacks a logged command, or does not
                 reproduce its result. The error message explains how to recover.
             StorageError: The stored data is damaged.
-            Stopped: `close` was called during startup.
+            Stopped: `close` was called during startup. With `bootstrap_expect`, also if uvicorn or gunicorn
+                was told to stop.
         """
-        await self._access.start()
+        starting = self._access.start()
+        await (unless_server_stops(starting) if self._heals else starting)
 
     async def close(self) -> None:
         """Shut down. Pending requests fail with `Stopped`. The stored data is kept. Idempotent.

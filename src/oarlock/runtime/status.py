@@ -455,6 +455,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """What the member is waiting for before it can participate in its cluster; otherwise ""."""
     starting: tuple[str, ...] = ()
     """The unfinished startup steps: see `oarlock.runtime.startup`. Releases before 0.4 list none."""
+    peer_url: str = ""
+    """Where this member runs now. The configuration may still have an earlier address."""
     unready: str = ""
     """Why one of those steps keeps a `Replica` from being healthy, or ""."""
     history: HistoryStatus | None = None

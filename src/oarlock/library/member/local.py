@@ -179,7 +179,7 @@ class LocalAccess(MemberAccess):
             self._parts = parts.pop_all()
 
     async def _open(self, parts: AsyncExitStack) -> Runtime:
-        assembly = self._assembly
+        self._assembly = assembly = await self._assembly.at_listed_address()
         self._components = components = Components(
             self._machine,
             assembly.data_dir,
