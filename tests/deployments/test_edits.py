@@ -14,6 +14,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Queue
 from oarlock.library.consistency import repair, replica_check
+from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.member import safeguards
@@ -99,20 +100,21 @@ async def test_a_member_that_has_used_up_its_repairs_resumes_when_the_deployment
         return value
 
     value = await comes_true(exhaust)
-    first = quarantined(tmp_path / "a")[0]
+    kept = quarantined(tmp_path / "a")
     if is_rolled_back:
+        await fleet.stop("a")
+        fleet.members["a"] = fleet.make("a")
+        await fleet["a"].start()
+        value = await comes_true(exhaust)
+        assert quarantined(tmp_path / "a") == kept, "a restart alone allows no further repairs"
         await deploy(fleet, "a", Counter)
         assert await common_value(fleet) == value
-        await deploy(fleet, "a", Doubled)  # The files of one deployment must not hinder the next.
-        await fleet["b"].submit(Counter.add, 1)
-        assert await common_value(fleet) == value + 1
     else:
         await deploy(fleet, "b", Doubled)
         await fleet["b"].submit(Counter.add, 1)
         await deploy(fleet, "c", Doubled)
         assert await common_value(fleet) in (value + 1, value + 2)
-    assert len(quarantined(tmp_path / "a")) == KEPT
-    assert first.exists()
+    assert quarantined(tmp_path / "a")[:KEPT] == kept
 
 
 class Priced(Counter):
@@ -169,22 +171,35 @@ async def test_a_rollback_without_a_majority_ends_with_the_state_of_the_member_t
     assert await common_value(fleet) == 2
 
 
-async def test_members_try_again_if_the_first_snapshot_is_not_offered(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+async def test_members_serve_until_the_source_can_offer_a_snapshot_and_then_follow(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(repair, "_FOLLOW_SECONDS", 1.0)
     with monkeypatch.context() as patch:
         stop_comparing(patch)
         await split(fleet, Counter, Doubled)
-    tried, follow = set(), Repair.follow
+    refusals = []
+    with monkeypatch.context() as patch:
+        patch.setattr(Repair, "_may_provide", lambda self: refusals.append(self))
+        await until(lambda: len(refusals) > 10 and caplog.text.count("has offered no snapshot") >= 2)
+        assert caplog.text.count("which has run the new code longer") == 2
+    assert await common_value(fleet) == 5
+    assert len(quarantined(tmp_path / "a")) == 1
 
-    async def follow_and_count(self: Repair, source: int) -> bool:
-        has_followed = await follow(self, source)
-        tried.add(self)
-        return has_followed
 
-    monkeypatch.setattr(Repair, "follow", follow_and_count)
-    monkeypatch.setattr(Repair, "_may_provide", lambda self: len(tried) == 2)
+async def test_members_follow_however_often_the_quarantine_has_failed(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(replica_check, "_FOLLOW_PAUSE_MAX", 0.1)
+    with monkeypatch.context() as patch:
+        stop_comparing(patch)
+        await split(fleet, Counter, Doubled)
+    obstacles = [tmp_path / name / "contradicted" for name in "ac"]
+    for each in obstacles:
+        each.touch()
+    await until(lambda: caplog.text.count("because quarantine failed") > 12)
+    for each in obstacles:
+        each.unlink()
     assert await common_value(fleet) == 5
 
 
@@ -222,6 +237,25 @@ async def test_new_members_do_not_replay_the_log_with_edited_code(
     assert not any(member.status().difference for member in fleet.members.values())
 
 
+@pytest.mark.parametrize(("error", "times"), [(OSError("once"), 1), (oarlock.OarlockError("halted"), 3)])
+async def test_a_new_member_waits_for_a_snapshot_that_fails_at_first(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, error: Exception, times: int
+) -> None:
+    errors = [error] * times
+
+    def check(self: CheckedMachine) -> None:
+        if errors:
+            raise errors.pop()
+
+    await found(fleet, "a")
+    await fleet["a"].submit(Counter.add, 100)
+    stop_comparing(monkeypatch)
+    monkeypatch.setattr(CheckedMachine, "_check_capturable", check)
+    fleet.machine = Doubled
+    await fleet.start("b")
+    assert (await values(fleet), errors) == ([100] * 2, [])
+
+
 class Unsaved(Counter):
     def snapshot(self) -> int:
         if self.value:
@@ -242,14 +276,14 @@ class Forgetful(Counter):
 
 @pytest.mark.parametrize("machine", [Unsaved, Forgetful])
 async def test_a_new_member_gets_the_log_if_snapshots_fail_or_omit_something(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, machine: type
+    fleet: Fleet, caplog: pytest.LogCaptureFixture, machine: type
 ) -> None:
-    stop_comparing(monkeypatch)  # Only the attempt to write the snapshot finds the fault.
     await found(fleet, "a", machine)
     await fleet["a"].submit(Counter.add, 100)
     await fleet.start("b")
     assert await values(fleet) == [100] * 2
     assert fleet["a"].status().snapshot.index == 0
+    assert "a new member has to replay the log" in caplog.text
 
 
 # ---- The warning

@@ -230,8 +230,3 @@ def test_a_deployment_is_not_finished_while_a_voter_is_silent_or_has_other_code(
     assert rules.is_deployment_finished(THREE, 1, {1: same, 2: same, 3: same})
     for third in ({}, {3: other}, {3: StateChecksums(50, {})}):
         assert not rules.is_deployment_finished(THREE, 1, {1: same, 2: same} | third)
-
-
-def test_the_first_quarantined_state_of_each_series_and_the_newest_are_kept() -> None:
-    assert rules.least_distinct([5, 50, 9000, 9020, 9021]) == 9020
-    assert rules.least_distinct([5, 50, 9000, 9001]) == 50

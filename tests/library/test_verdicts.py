@@ -43,3 +43,7 @@ def test_a_wrong_version_costs_no_attempt_and_is_not_retried_at_once(error):
     assert judge(error, 3, 3, 0.0) == Verdict("refund", 1.0)
     assert judge(error, 3, 3, 4.0) == Verdict("refund", 4.0)
     assert judge(ExceptionGroup("", [error, KeyError()]), 3, 3).outcome == "bury"
+
+
+def test_a_call_that_no_deployment_will_allow_costs_an_attempt():
+    assert judge(WrongVersion("retired", is_outdated=True), 3, 3).outcome == "bury"

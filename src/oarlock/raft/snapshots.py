@@ -72,7 +72,7 @@ class SnapshotState:
         self.unrepeatable_index: Callable[[], Index] | None = None
         """Returns the last entry that an empty member must get in a snapshot instead of applying it, or 0."""
         self.is_failing = False
-        """Whether the latest attempt to write a snapshot has failed for a reason that may last."""
+        """Whether the driver has given up writing a snapshot for an empty member."""
 
     def index_for_empty_member(self) -> Index:
         """Return the lowest index of a snapshot for an empty member; 0 if the log will do, or has to."""

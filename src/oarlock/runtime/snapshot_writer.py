@@ -50,6 +50,8 @@ from oarlock.runtime.snapshot_serving import ServedSnapshots
 _log = logging.getLogger("oarlock.runtime")
 
 _RETRY_SECONDS_MAX = 60.0
+_ATTEMPTS_FOR_EMPTY_MEMBER = 3
+"""After this many failures, an empty member gets the log. Otherwise, such a cluster could never grow."""
 _FULL_DISK_DIVISOR = 4
 """On a full disk, the size threshold for a snapshot is divided by this number."""
 _PERMIT_RETRY_TIMEOUTS = 2.0
@@ -100,6 +102,8 @@ class SnapshotWriter:
         """How far the log may still grow before `applied` checks its space."""
         self._delay = 0.0
         """Current backoff after consecutive failures, in seconds."""
+        self._failures = 0
+        """How many attempts in a row have failed while an empty member was waiting."""
         self._failed = False
         """Whether the last attempt failed, and the next one is not due yet."""
         self._timer: asyncio.TimerHandle | None = None
@@ -372,7 +376,7 @@ class SnapshotWriter:
 
     def _written(self, stored: StoredSnapshot, entries: int, size: int) -> None:
         """Handle a durable snapshot, which covers `entries` new entries totalling `size` bytes."""
-        self._delay = 0.0
+        self._delay, self._failures = 0.0, 0
         now = self._clock()
         # A newer snapshot may have been received meanwhile.
         if self.newest is None or stored.snapshot.index > self.newest.snapshot.index:
@@ -408,12 +412,17 @@ class SnapshotWriter:
             return
         delay = self.policy.retry_after  # also for a full disk, because checking for space costs nothing
         is_transient = isinstance(error, CaptureFailed) and error.__cause__ is None
-        self.raft.snapshots.is_failing = not is_transient
         if is_transient:
             delay /= 5  # nothing is broken: the store aborted the capture in favor of a write
         elif not isinstance(error, DiskFull):
             self._delay = delay = max(delay, min(2 * self._delay, _RETRY_SECONDS_MAX))
             self.raft.snapshots.backing_off = True
+        if any(each.snapshot_transfer.required_index for each in self.raft.progress.values()):
+            # A plain `OarlockError` means that the member is halted, which says nothing about its snapshots.
+            if not is_transient and type(error) is not OarlockError:
+                self._count_failure_for_empty_member()
+            self._delay = 0.0
+            delay = self.policy.retry_after / (1 if self.raft.snapshots.is_failing else 5)
         _log.warning(
             "cannot write a snapshot, so the log keeps growing: %s; next attempt in %.3g s",
             error if isinstance(error, OarlockError) else f"{type(error).__name__}: {error}",
@@ -424,6 +433,15 @@ class SnapshotWriter:
         self._failed = True
         self._set_timer(delay)
         self.host.wake()
+
+    def _count_failure_for_empty_member(self) -> None:
+        self._failures += 1
+        if self._failures == _ATTEMPTS_FOR_EMPTY_MEMBER:
+            self._failures, self.raft.snapshots.is_failing = 0, True
+            _log.warning(
+                "a new member has to replay the log, because snapshots keep failing. If the code of its "
+                "commands differs from that of this member, it computes another state"
+            )
 
     async def _prune(self, storage: SnapshotStorage) -> None:
         """Delete the snapshots that neither this member nor a follower needs."""

@@ -7,7 +7,6 @@ knowledge has to outlast restarts, because a rollback or a crash may follow befo
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -24,22 +23,25 @@ from oarlock.raft import NodeId
 _log = logging.getLogger("oarlock.library")
 
 _FILE = "DEPLOYMENT"
+_EXTRA_REPAIRS = 3
+"""One repair may not be enough, because its source may itself be outvoted later."""
 
 
 class _Record(msgspec.Struct, frozen=True):
     """The content of the file, which exists while a deployment is unsettled."""
 
     code: int
-    """The `Code.whole` to which `deployed.since` refers."""
+    """The `Code.whole` of the member that has written the file."""
     deployed: Deployed
+    peer_codes: dict[NodeId, int]
+    extra_repairs: int
 
 
 class DeploymentWatch:
     """What one member knows about the latest deployment or rollback.
 
     Attributes:
-        repairs: How often this member was outvoted and repaired since any member's code last changed.
-        attempts: How often it has tried to follow another member since then.
+        extra_repairs: How often this member was repaired beyond its limit since any member's code changed.
     """
 
     def __init__(self, machine: CheckedMachine, peers: PeerCode, data_dir: Path | None) -> None:
@@ -47,12 +49,18 @@ class DeploymentWatch:
         self._peers = peers
         self._path = None if data_dir is None else data_dir / DIRECTORY / _FILE
         self._stored: _Record | None = None
-        self._codes: Mapping[NodeId, int] = {}
+        self._codes: dict[NodeId, int] = {}
         self._began_at: int | None = None
         """The applied index at which this member noticed the deployment; None once that is settled."""
         self._may_differ = False
         self._since = self._loaded_at = 0
-        self.repairs = self.attempts = 0
+        self.extra_repairs = 0
+
+    @property
+    def allows_extra_repair(self) -> bool:
+        """Whether a member that has used up its repairs needs another, so that a deployment can end."""
+        is_needed = self.observe().is_unsettled and self._peers.is_in_majority
+        return is_needed and self.extra_repairs < _EXTRA_REPAIRS
 
     async def load(self) -> None:
         """Continue from what the previous run knew. Call this once the log is replayed."""
@@ -66,15 +74,15 @@ class DeploymentWatch:
             self._began_at, self._may_differ = 0, self._stored.deployed.may_differ
             if self._stored.code == self._machine.code.whole:
                 self._since = self._stored.deployed.since
+                self._codes, self.extra_repairs = self._stored.peer_codes, self._stored.extra_repairs
         await self.save()
 
     def observe(self) -> Deployed:
         """Take note of the members' code and of the commands that have run, and return the conclusion."""
-        adapter, before = self._machine.adapter, self._codes
-        self._codes = self._peers.codes()
-        if self._codes != before:
-            self.repairs = self.attempts = 0
-        has_changed = any(before.get(member, code) != code for member, code in self._codes.items())
+        adapter, codes = self._machine.adapter, self._peers.codes()
+        has_changed = any(self._codes.get(member, code) != code for member, code in codes.items())
+        if not codes.items() <= self._codes.items():
+            self._codes, self.extra_repairs = {**self._codes, **codes}, 0
         if self._began_at is None and (has_changed or self._peers.is_mixed):
             self._began_at = adapter.applied_index
         if self._began_at is not None and (adapter.added or self._machine.executed_index > self._began_at):
@@ -87,11 +95,14 @@ class DeploymentWatch:
         """Note that this member had the state of the others at an index, unless the deployment goes on."""
         if self._began_at is not None and self._began_at <= index and not self._peers.is_mixed:
             self._began_at, self._may_differ = None, False
+            self._codes = {each: self._codes[each] for each in self._peers.codes() if each in self._codes}
 
     async def save(self) -> None:
         """Call `observe`, and store the conclusion if it has changed."""
         deployed = self.observe()
-        record = _Record(self._machine.code.whole, deployed) if deployed.is_unsettled else None
+        record = None
+        if deployed.is_unsettled:
+            record = _Record(self._machine.code.whole, deployed, self._codes, self.extra_repairs)
         if self._path is not None and record != self._stored:
             self._stored = record
             try:

@@ -20,14 +20,16 @@ def send_snapshots_to_new_members(raft: Raft, machine: CheckedMachine) -> None:
     adapter = machine.adapter
     machines = [adapter.backend.machine, *adapter.parts]
     if not all(type(each).__module__.startswith(_STABLE_PACKAGES) for each in machines):
-        raft.snapshots.unrepeatable_index = partial(_unrepeatable_index, machine)
+        raft.snapshots.unrepeatable_index = partial(_unrepeatable_index, raft, machine)
         machine.is_snapshot_optional = partial(_could_send_log, raft)
 
 
-def _unrepeatable_index(machine: CheckedMachine) -> Index:
+def _unrepeatable_index(raft: Raft, machine: CheckedMachine) -> Index:
     adapter = machine.adapter
-    # A snapshot that omits some state is certainly wrong, whereas a replay is only wrong after an edit.
-    if not adapter.snapshots_enabled or adapter.backend.stateless_peers or machine.omissions:
+    if not adapter.snapshots_enabled or adapter.backend.stateless_peers:
+        return 0
+    # A newer snapshot would omit more than the present one. With the whole log, it would fail instead.
+    if machine.omissions and raft.log.base_index:
         return 0
     return max(adapter.replaced_at, machine.executed_index)
 

@@ -281,6 +281,12 @@ class PeerCode:
             self._reports[each].sources != self._code.sources for each in voters if each in self._reports
         )
 
+    @property
+    def is_in_majority(self) -> bool:
+        """Whether a quorum has this member's source files."""
+        same = [each for each, report in self._reports.items() if report.sources == self._code.sources]
+        return self._is_quorum([self._runtime.node_id, *same])
+
     def is_renumbered(self, member: NodeId) -> bool:
         """Whether a member encodes equal values differently, so that only checksums by name can agree."""
         return member in self._renumbered

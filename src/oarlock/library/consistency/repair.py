@@ -14,13 +14,13 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
 from oarlock.errors import OarlockError
 from oarlock.library.backups import back_up
 from oarlock.library.consistency.deployment_watch import DeploymentWatch
-from oarlock.library.consistency.replica_rules import least_distinct
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter, encode_close
@@ -33,13 +33,13 @@ _log = logging.getLogger("oarlock.library")
 
 DIRECTORY = "contradicted"
 KEPT_MAX = 10
-"""Limit on the quarantined states, and on the repairs while no member's code changes.
+"""Limit on automatic repairs, apart from those that end a deployment.
 
 A member that diverges this often has a persistent fault, or an edit that the majority lacks.
 """
 _RETRY_SECONDS = 2.0
-_FOLLOW_SECONDS = 6.0
-"""How long `follow` waits for a member to offer a snapshot, at the first attempt."""
+_FOLLOW_SECONDS, _FOLLOW_SECONDS_MAX = 6.0, 300.0
+"""How long `follow` waits for a member to offer a snapshot: at first, and after a slow trial."""
 _POLL_SECONDS = 0.05
 
 
@@ -53,6 +53,14 @@ class SnapshotOffer(msgspec.Struct, frozen=True, tag="offered"):
     """The response to a `SnapshotRequest`."""
 
     stored: StoredSnapshot
+
+
+class _Trial(NamedTuple):
+    """A request for a snapshot that will not be installed."""
+
+    source: NodeId
+    after: int
+    began: float
 
 
 class Repair:
@@ -72,6 +80,7 @@ class Repair:
         self._wanted: dict[NodeId, int] = {}
         self._requested = asyncio.Event()
         self._offers: dict[NodeId, StoredSnapshot] = {}
+        self._trial: _Trial | None = None
         subscribe(runtime, SnapshotRequest | SnapshotOffer, self._receive)
 
     def quarantined(self) -> tuple[str, ...]:
@@ -92,9 +101,7 @@ class Repair:
         self._offers.clear()
         while runtime.halted is not None:
             try:
-                await self._check_limit()
-                await self._quarantine()
-                self._deployment.repairs += 1
+                await self._quarantine_within_limit()
                 break
             except (OarlockError, OSError) as error:
                 runtime.halt(OarlockError(f"{why}. Waiting, because quarantine failed: {error}"))
@@ -113,49 +120,60 @@ class Repair:
         """Take the state of a member that has run the new code longer. Return False if the own one stays."""
         runtime, clock = self._runtime, asyncio.get_running_loop().time
         name, loaded_at = member_name(runtime.raft, source), self._machine.replaced_at
-        # The source may have needed more time to write a large snapshot.
-        patience = _FOLLOW_SECONDS * 2**self._deployment.attempts
-        self._deployment.attempts += 1
+        trial_seconds = 0.0 if self._trial is None else clock() - self._trial.began
+        self._trial, saved, problem = None, None, "it has offered no snapshot in time"
         runtime.halt(why := OarlockError(f"fetching the state of {name}, which has run the new code longer"))
         self._offers.clear()
-        with suppress(OarlockError, OSError):  # the difference is reported already
-            await self._quarantine()
-            deadline = clock() + patience
+        try:
+            saved = await self._quarantine()
+            deadline = clock() + min(_FOLLOW_SECONDS + 2 * trial_seconds, _FOLLOW_SECONDS_MAX)
             while runtime.halted is why and clock() < deadline:
                 await self.fetch_from(source, runtime.applied_index)
+        except (OarlockError, OSError) as error:
+            problem = f"quarantine failed: {error}"
         while runtime.halted is why:
             runtime.resume()
             await asyncio.sleep(_POLL_SECONDS)
-        return self._machine.replaced_at != loaded_at
+        if self._machine.replaced_at != loaded_at:
+            return True
+        _log.error("this member's state still differs from that of %s, because %s", name, problem)
+        if saved is not None and runtime.halted is None:
+            with suppress(OSError):  # The member has kept this state, and the next attempt saves it again.
+                await asyncio.to_thread(saved.unlink)
+        return False
 
-    async def _check_limit(self) -> None:
-        if self._directory is None or self._deployment.repairs < KEPT_MAX:
-            return
-        if len(await asyncio.to_thread(self.quarantined)) >= KEPT_MAX:
+    def can_provide(self, source: NodeId) -> bool:
+        """Return whether a member has offered a snapshot on trial, and ask for one if it has not.
+
+        This member goes on serving meanwhile, and learns how long `follow` will have to wait.
+        """
+        if self._trial is None or self._trial.source != source:
+            self._trial = _Trial(source, self._runtime.applied_index, asyncio.get_running_loop().time())
+        if source in self._offers and self._offers[source].snapshot.index > self._trial.after:
+            return True
+        send(self._runtime, SnapshotRequest(self._trial.after), [source])
+        return False
+
+    async def _quarantine_within_limit(self) -> None:
+        is_full = self._directory is not None and len(await asyncio.to_thread(self.quarantined)) >= KEPT_MAX
+        if is_full and not self._deployment.allows_extra_repair:
             raise OarlockError(
-                f"{self._directory} already holds {KEPT_MAX} quarantined states. Complete the deployment, "
-                "roll it back, or correct the code: this member resumes when any member's code changes"
+                f"{self._directory} already holds {KEPT_MAX} quarantined states. Complete the deployment or "
+                "roll it back; if there is none, correct the code, and remove those files"
             )
+        await self._quarantine()
+        self._deployment.extra_repairs += is_full
 
-    async def _quarantine(self) -> None:
+    async def _quarantine(self) -> Path | None:
+        """Save the state, and return its file."""
         if self._directory is None:
-            return
+            return None
         await asyncio.to_thread(self._directory.mkdir, exist_ok=True)
         path = self._directory / f"{self._runtime.applied_index}.backup"
         # No child is needed, because a halted member has no commands that would wait.
         await back_up(self._runtime, self._machine, path, LargeCaptures(self._runtime, self._machine))
         _log.warning("quarantined this member's state in %s", path)
-        await asyncio.to_thread(self._delete_surplus, path)
-
-    def _delete_surplus(self, newest: Path) -> None:
-        """Keep `KEPT_MAX` states, besides those that an operator has renamed. Blocks."""
-        paths = {int(each.stem): each for each in map(Path, self.quarantined()) if each.stem.isdecimal()}
-        # A state with a higher index is from before a restore, and may be the only copy of its writes.
-        paths = {index: each for index, each in paths.items() if index <= int(newest.stem)}
-        while len(paths) > KEPT_MAX:
-            path = paths.pop(least_distinct(paths))
-            path.unlink(missing_ok=True)
-            _log.warning("deleted %s, because only %d quarantined states are kept", path, KEPT_MAX)
+        return path
 
     async def fetch_from(self, source: NodeId, after: int) -> None:
         """Request a snapshot above an index from a member, and install the first that is offered."""

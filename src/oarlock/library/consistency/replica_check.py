@@ -83,8 +83,8 @@ _DISPUTE_INTERVALS = 4
 """Number of check intervals for which a member waits for missing checksums after a result mismatch."""
 _SUSPECT_INTERVALS = 4
 """Number of check intervals for which a peer counts as suspect after it has said so."""
-_FOLLOW_ATTEMPTS = 5
-"""How often a member tries to follow another after a deployment. Its requests wait during each attempt."""
+_FOLLOW_PAUSE_MAX = 30.0
+"""The pause after a failed attempt to follow another member doubles up to this many seconds."""
 _KEPT = 8
 """How many recent checksums are kept: messages per member for results, and log indexes for the state."""
 _REPORTS_MAX = 20
@@ -169,6 +169,8 @@ class ReplicaCheck:
         """The members whose state is to replace this member's. Empty unless that has been decided."""
         self._follows = False
         """Whether `_sources` is no majority, but has run the new code for longer than this member."""
+        self._follow_pause = 0.0
+        """The pause after the latest attempt to follow another member; 0 unless that has failed."""
         self._follow_after = -math.inf
         """When this member may try again to follow another."""
         self._awake = asyncio.Event()
@@ -244,9 +246,12 @@ class ReplicaCheck:
         async with self._holding():
             has_followed = self._runtime.halted is None and await self._repair.follow(source)
         self._end_rollout()  # The next attempt waits for the end of the deployment.
-        if not has_followed:
-            self._follow_after = self._clock() + max(self._clock() - began, STATE_INTERVAL)
-        elif codes == self._peers.codes():
+        self._follow_pause = (
+            0.0 if has_followed else min(2 * self._follow_pause or INTERVAL, _FOLLOW_PAUSE_MAX)
+        )
+        # Between two attempts, the member serves for longer than its requests have had to wait.
+        self._follow_after = self._clock() + self._follow_pause + (self._clock() - began)
+        if has_followed and codes == self._peers.codes():
             self._deployment.settle(self._machine.applied_index)
 
     def _send(self, message: Message) -> None:
@@ -481,9 +486,10 @@ class ReplicaCheck:
         latest = {each: self._latest_of[each] for each in stated}
         if not rules.is_deployment_finished(configuration, own, latest):
             return rules.member_to_follow(configuration, own, stated, differing, latest, self._machine.added)
-        if self._deployment.attempts >= _FOLLOW_ATTEMPTS or self._clock() < self._follow_after:
-            return None
-        return rules.final_source(configuration, own, stated, differing, latest)
+        source = rules.final_source(configuration, own, stated, differing, latest)
+        if source is None or not self._follow_pause:
+            return source
+        return source if self._clock() >= self._follow_after and self._repair.can_provide(source) else None
 
     def _note_right(self, index: int) -> None:
         """Clear this member, whose state at an index is the majority's, of an earlier suspicion."""

@@ -10,7 +10,6 @@ from array import array
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import NamedTuple
 
 from oarlock.library.consistency.checksum_messages import ResultChecksums, StateChecksums
@@ -209,16 +208,6 @@ def repair_sources(
         return remaining
     others = [each for each in running if each in usable]
     return others if is_quorum(configuration, others) else []
-
-
-def least_distinct(indexes: Collection[int]) -> int:
-    """Return which of three or more quarantined states to delete, given their log indexes.
-
-    It is the one that follows its predecessor most closely, and so has the fewest commands of its own. The
-    first state of a series of repairs thus stays, and so do the oldest and the newest of all.
-    """
-    _, index = min((later - earlier, later) for earlier, later in pairwise(sorted(indexes)[:-1]))
-    return index
 
 
 # ---- Deployments

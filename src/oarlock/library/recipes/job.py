@@ -47,8 +47,8 @@ from oarlock.library.recipes.lease import ABANDON_SECONDS, Handle, Lease
 from oarlock.library.recipes.verdicts import (
     REFUND,
     Verdict,
+    awaits_deployment,
     backoff,
-    is_wrong_version,
     judge,
     judge_unreadable,
     label_of,
@@ -205,7 +205,7 @@ class Job(Lease, Generic[T]):
             raise error
         if isinstance(error, Retry):
             _log.info("attempt %d of job %s asks for a retry: %s", self.attempt, self._label, error)
-        elif is_wrong_version(error):
+        elif awaits_deployment(error):
             _log.warning("job %s waits for a deployment, which costs it no attempt: %s", self._label, error)
         else:
             _log.error("attempt %d of job %s has failed", self.attempt, self._label, exc_info=error)

@@ -54,7 +54,7 @@ def judge(
     """
     if error is None:
         return Verdict("done", even_if_lost=not may_be_incomplete)
-    if is_wrong_version(error):
+    if awaits_deployment(error):
         return Verdict("refund", max(delay or 0.0, _DEPLOYMENT_SECONDS))
     if isinstance(error, Reject) or (attempts is not None and attempt >= attempts):
         return Verdict("bury", error=error)
@@ -63,16 +63,16 @@ def judge(
     return Verdict("retry", delay, error)
 
 
-def is_wrong_version(error: object) -> bool:
-    """Return whether an attempt has only failed because processes run different code."""
+def awaits_deployment(error: object) -> bool:
+    """Return whether an attempt has only failed because a deployment is not complete yet."""
     if isinstance(error, ExceptionGroup):  # from an `asyncio.TaskGroup` in the job
-        return all(map(is_wrong_version, error.exceptions))
-    return isinstance(error, WrongVersion)
+        return all(map(awaits_deployment, error.exceptions))
+    return isinstance(error, WrongVersion) and not error.is_outdated
 
 
 def restart_delay(error: Exception) -> float:
     """Return the seconds after which the interrupted job of a leader or of a lock's holder starts again."""
-    return _DEPLOYMENT_SECONDS if is_wrong_version(error) else _RESTART_SECONDS
+    return _DEPLOYMENT_SECONDS if awaits_deployment(error) else _RESTART_SECONDS
 
 
 def judge_unreadable(

@@ -105,7 +105,7 @@ class SchemaGuard:
             translated = _translated(call, arguments, translations[call.name])
         except Untranslatable as error:
             raise WrongVersion(
-                f"the member's class would misread this call of {call.name}: {error}"
+                f"the member's class would misread this call of {call.name}: {error}", is_outdated=True
             ) from None
         return encode_decoded(replace(translated, shape=translated_shape(theirs))) if call.shape else data
 

@@ -58,7 +58,7 @@ from oarlock.library.named.state.job_messages import (
     check_sources,
 )
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.recipes.verdicts import is_wrong_version, judge, judge_unreadable, log_death
+from oarlock.library.recipes.verdicts import awaits_deployment, judge, judge_unreadable, log_death
 from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.library.requests import Requests
 from oarlock.machine.clock import SECONDS_MAX
@@ -466,7 +466,7 @@ class ConsumerCalls(Generic[V]):
             return False
         if error is None:
             return await self._settle(Report(found.source.name, found.token, "refund", delay=seconds))
-        if is_wrong_version(error):
+        if awaits_deployment(error):
             verdict = judge(error, found.attempt, self._attempts, seconds)
             return await self._settle(report_of(found.source.name, found.token, found.id, verdict))
         return await self._fail(found, self._report(found, error_text(error), seconds))
