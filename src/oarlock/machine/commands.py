@@ -238,7 +238,7 @@ class CommandTable:
             if problem := self.other_versions.misreading(call.name, call.shape, call.arguments, own):
                 raise UsageError(f"{spec.name}: this code would misread an argument: {problem}")
         defaults = call.defaults or {}
-        retired = [name for name in self.declared.retired if self.declared.is_retired(name, version)]
+        retired = self.declared.retired_at(version)
         for field, value in spec.unknown_fields(call.arguments, retired):
             if checksum(value) not in defaults.get(field, ()):
                 raise UsageError(f"{spec.name}: an argument has the unknown field {field!r:.100}")

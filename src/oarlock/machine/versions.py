@@ -35,6 +35,10 @@ class VersionDeclaration(msgspec.Struct, frozen=True):
     skip: frozenset[str] = frozenset()
     caches: frozenset[str] = frozenset()
 
+    def retired_at(self, version: int) -> list[str]:
+        """Return the names that are retired at a version of the cluster."""
+        return [name for name in self.retired if self.is_retired(name, version)]
+
     def is_retired(self, name: str, version: int) -> bool:
         """Whether a command, field or nested state machine is retired (removed) as of a version.
 

@@ -12,16 +12,20 @@ from pydantic import AwareDatetime, BeforeValidator, ConfigDict, Field, create_m
 
 import oarlock
 from oarlock.library.named.client.values import Values
-from oarlock.machine.evolution.misfits import reinterpretation
+from oarlock.machine.evolution.findings import Stored, load_stored
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.type_tree import tree_of
 
 Colour = Enum("Colour", {"RED": "red"})
 
 
 def model(annotation: Any, **options: Any) -> Any:
     return create_model("Booking", value=(annotation, ...), **options)
+
+
+def problems(cls: Any, value: Any) -> list[str]:
+    found = load_stored(Codec(cls), Stored(encode_value({"value": value}), None, []), keeps=False)
+    return [each.problem for each in found.changed]
 
 
 def hours(value: Any) -> Any:
@@ -41,6 +45,7 @@ def hours(value: Any) -> Any:
         (0, date),
         ("007", int),
         ("+4930", float),
+        ("3.10", float),
         ([2], list[timedelta]),
         ([{"value": "007"}], list[str] | list[model(int)]),
         ({"2019": 1}, dict[datetime, int]),
@@ -48,7 +53,7 @@ def hours(value: Any) -> Any:
     ],
 )
 def test_another_meaning_is_found(stored: Any, annotation: Any) -> None:
-    assert "another meaning" in reinterpretation(tree_of(model(annotation)), encode_value({"value": stored}))
+    assert "another meaning" in problems(model(annotation), stored)[0]
 
 
 @pydantic.dataclasses.dataclass(config=ConfigDict(ser_json_timedelta="float"))
@@ -67,7 +72,7 @@ class Stamp:
 
 @pytest.mark.parametrize(("cls", "stored"), [(Trip, {"length": 90.0}), (Stamp, {"at": 2019.0})])
 def test_a_dataclass_that_writes_times_as_numbers_may_read_them(cls: Any, stored: Any) -> None:
-    assert not reinterpretation(tree_of(model(cls)), encode_value({"value": stored}))
+    assert not problems(model(cls), stored)
 
 
 @pytest.mark.parametrize(
@@ -77,7 +82,7 @@ def test_a_dataclass_that_writes_times_as_numbers_may_read_them(cls: Any, stored
         (2, model(Decimal), Decimal(2)),
         (1, model(bool), True),
         ("7", model(int), 7),
-        ("0.50", model(float), 0.5),
+        ("0.5", model(float), 0.5),
         ("007", model(int | str), "007"),
         (["007"], model(list[int] | list[str]), ["007"]),
         ([5], model(list[datetime] | list[int]), [5]),
@@ -100,7 +105,7 @@ def test_a_conversion_that_keeps_the_meaning_or_is_asked_for_works(
     stored: Any, cls: Any, expected: Any
 ) -> None:
     codec, encoded = Codec(cls), encode_value({"value": stored})
-    assert (reinterpretation(codec.tree, encoded), codec.load(encoded).value) == ("", expected)
+    assert (problems(cls, stored), codec.load(encoded).value) == ([], expected)
 
 
 def test_a_value_of_a_named_structure_keeps_its_meaning() -> None:

@@ -201,7 +201,7 @@ def test_a_field_that_was_omitted_as_a_default_can_be_removed() -> None:
     assert reread(list[old], [old(empty, [1]), old(empty, [2])], list[new], "gone") == [new([1]), new([2])]
 
 
-def test_new_code_may_add_and_remove_items_while_it_decodes() -> None:
+def test_new_code_may_add_items_while_it_decodes_but_removes_none() -> None:
     old = make_dataclass("Plan", [("due", dict[str, datetime]), ("past", list[datetime])])
 
     @dataclass
@@ -214,10 +214,10 @@ def test_new_code_may_add_and_remove_items_while_it_decodes() -> None:
             del self.past[1:]
 
     found = reread(old, old(TIMES, [OSLO, LIMA]), New)
-    assert repr(found) == repr(New(dict(TIMES), [OSLO]))
+    assert repr((found.due, found.past)) == repr((TIMES | {"default": PLAIN}, [OSLO, LIMA]))
 
 
-def test_a_new_validator_may_filter_items() -> None:
+def test_another_class_may_filter_the_items_of_a_named_value() -> None:
     class Old(pydantic.BaseModel):
         times: list[datetime]
 
@@ -418,20 +418,23 @@ def test_keys_that_have_moved_behind_a_serializer_are_refused() -> None:
         reread_alone(old, old(root=TIMES), new)
 
 
-def test_keys_that_merge_are_refused_if_their_values_have_details() -> None:
+def test_keys_that_merge_are_refused() -> None:
     old = make_dataclass("Key", [("name", str), ("shard", int)], frozen=True)
     new = make_dataclass("Key", [("name", str)], frozen=True)
     value = {old("a", 1): OSLO, old("a", 2): LIMA, old("b", 1): OSLO}
-    with pytest.raises(IncompatibleCode, match="reads 2 items where 3 are stored"):
+    with pytest.raises(IncompatibleCode, match=r"would change the stored value of App\.value"):
         reread(dict[old, datetime], value, dict[new, datetime], "shard")
 
 
-@pytest.mark.parametrize("change", [lambda times: times[1:], lambda times: [PLAIN, *times], sorted])
-def test_details_follow_the_items_that_new_code_moves(change: Any) -> None:
+@pytest.mark.parametrize(
+    ("change", "added"),
+    [(lambda times: times[1:], []), (lambda times: [PLAIN, *times], [PLAIN]), (sorted, [])],
+)
+def test_items_keep_their_order_and_details_whatever_new_code_does(change: Any, added: Any) -> None:
     old = make_dataclass("Plan", [("times", list[datetime])])
 
     def convert(self: Any) -> None:
         self.times = self.times and (self.times if PLAIN in self.times else change(self.times))
 
     new = make_dataclass("Plan", [("times", list[datetime])], namespace={"__post_init__": convert})
-    assert repr(reread_alone(old, old([LIMA, OSLO]), new).times) == repr(change([LIMA, OSLO]))
+    assert repr(reread_alone(old, old([LIMA, OSLO]), new).times) == repr([*added, LIMA, OSLO])

@@ -79,8 +79,7 @@ def test_it_loads_beside_a_field_that_a_validator_changes_or_rejects(change):
 def test_a_validator_still_cannot_change_the_value():
     replaced = Annotated[IPv6Address, pydantic.AfterValidator(lambda _: IPv6Address("::1"))]
     assert loaded(OTHER, replaced).value == ADDRESS
-    with pytest.raises(oarlock.IncompatibleCode, match="would change the stored value"):
-        loaded([OTHER], list[replaced])
+    assert loaded([OTHER], list[replaced]).value == [ADDRESS]
 
 
 def test_a_string_keeps_its_spelling():
@@ -90,6 +89,5 @@ def test_a_string_keeps_its_spelling():
 
 def test_a_string_is_not_read_as_the_type_beside_it():
     stripped = Annotated[str, pydantic.AfterValidator(lambda text: text.lstrip("0"))]
-    with pytest.raises(oarlock.IncompatibleCode, match="would change the stored value"):
-        loaded(["007", "1.5"], tuple[stripped, Decimal])
+    assert loaded(["007", "1.5"], tuple[stripped, Decimal]).value == ("007", Decimal("1.5"))
     assert loaded(["007", OTHER], tuple[str, IPv6Address]).value == ("007", ADDRESS)

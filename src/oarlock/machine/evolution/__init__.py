@@ -4,7 +4,7 @@
 a type reads what another has written, and `translation` and `placement` adapt a value and its details.
 `renames` stores a field under the name that its class declares in `former_names`.
 
-`other_versions` finds the log entries that a version would misread. `misfits` finds the stored values that a
-type rejects or would give another meaning, unless it has `converters`. `remedies` finds the lines of code
-with which a refusal ends, with `battery_types` and `source_lines`.
+`findings` loads a stored value, and has `losses` search the result for all that was stored, with `places`,
+`spelling` and `converters`. `other_versions` finds the log entries that a version would misread. `remedies`
+finds the lines of code with which a refusal ends, with `misfits`, `battery_types` and `source_lines`.
 """

@@ -19,7 +19,6 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.evolution.rounding import rounding_of
 from oarlock.machine.values.encoded import ObjectKey, with_object_keys
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.tags import OPEN, TAG
@@ -236,7 +235,8 @@ def _may_have_written(node: Node, value: Any, types: Types) -> bool:
 def _check_number(value: Any, ours: Node, meant: Node, reader: Types) -> Iterator[Mismatch]:
     is_exact = ours.kind == "union" and any(reader[each].kind == "int" for each in ours.inner)
     is_converted = type(value) is int and meant is not ANY and meant.kind != "float" and not is_exact
-    if is_converted and (problem := rounding_of(value)):
+    if is_converted and float(value) != value:
+        problem = f"the integer {value} would be rounded: annotate it as `int | float`, or round it first"
         yield Mismatch(Problem.MISREAD, problem)
 
 

@@ -85,7 +85,7 @@ class Remedies:
     def add_misfits(self, misfits: Iterable[Misfit]) -> None:
         """Note the stored values that do not fit, before their types are compared."""
         for each in misfits:
-            record, key, *_ = each.place
+            record, key = each.place.record, each.place.key
             label = "" if record is None else record.cls.__name__
             found = self._misfits.setdefault((label, self._current(label, key)), {})
             found.setdefault((each.tree, type(each.value)), each)
@@ -228,7 +228,7 @@ class Remedies:
     def _retyped(self, label: str, name: str, before: Node, after: Node, writer: Types, reader: Types) -> str:
         """Return the annotation with which a field reads its stored values, or "" if it has one."""
         misfits = [*self._misfits.get((label, name), {}).values()]
-        record, key, *_ = misfits[0].place if misfits else (None, "")
+        record, key = (misfits[0].place.record, misfits[0].place.key) if misfits else (None, "")
         tree = None if record is None else record.fields[key][1]
         if tree is not None and after.kind == "any":  # The description omits a type with constraints.
             reader = Schema(tree.annotation).types

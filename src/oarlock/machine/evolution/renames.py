@@ -83,7 +83,7 @@ def has_renamed_keys(tree: Tree) -> bool:
     )
 
 
-def store_keys_in_place(tree: Tree, value: Any) -> None:
+def rename_to_stored_keys(tree: Tree, value: Any) -> None:
     """Give each `TypedDict` in a decoded value its stored keys, for checksums. That spoils the value."""
     if not has_renamed_keys(tree):
         return

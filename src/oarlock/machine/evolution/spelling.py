@@ -1,89 +1,117 @@
-"""Rewrites stored texts as the running Python and Pydantic would write the same values.
+"""Recognizes a stored scalar that is only another spelling of a loaded value.
 
-Pydantic stores addresses, paths, URLs and durations as text, and a new release may write another text for an
-equal value. For example, the address ``::ffff:a00:1`` of Python 3.11.2 is ``::ffff:10.0.0.1`` in 3.14. That
-must not be mistaken for a validator that changes a stored value.
+A number may have become a `Decimal`, and a text a `UUID`. A new release of Python or Pydantic may also write
+another text for an equal value: the address ``::ffff:a00:1`` of Python 3.11.2 is ``::ffff:10.0.0.1`` in 3.14.
+None of that must be mistaken for a change of the value.
 """
 
 from __future__ import annotations
 
+import enum
+import re
 from contextlib import suppress
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from functools import lru_cache
+from numbers import Number
 from typing import Any
 
-from oarlock.caching import cached_property
-from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees
+import msgspec
 
+from oarlock.machine.values.graph import token
+
+NUMBERS, TIMES = (int, float, Decimal), (date, time, timedelta)
+_NUMBER = re.compile(r"\s*[-+]?(\d[\d_]*\.?\d*|\.\d+)([eE][-+]?\d{1,4})?\s*")
 _MODULES = frozenset(
-    ["datetime", "decimal", "fractions", "ipaddress", "pathlib", "pydantic", "pydantic_core", "uuid"]
+    [
+        "builtins",
+        "datetime",
+        "decimal",
+        "fractions",
+        "ipaddress",
+        "pathlib",
+        "pydantic",
+        "pydantic_core",
+        "uuid",
+    ]
 )
 """Where the classes are defined whose text the application has no say in."""
 
 
-class Spelling:
-    """The spelling of the values that can be in one place. A container shares the place of its items.
-
-    Args:
-        trees: The types that the place may have.
-    """
-
-    def __init__(self, *trees: Tree) -> None:
-        self._trees: dict[Tree, None] = {}
-        left = [*trees]
-        while left:
-            if (tree := left.pop()) not in self._trees:
-                self._trees[tree] = None
-                left += _in_same_place(tree)
-        self._records = [each for each in self._trees if each.kind is Kind.RECORD]
-        self._fields: dict[Any, Spelling] = {}
-
-    def current(self, plain: Any) -> Any:
-        """Return plain data with its texts in the current spelling."""
-        if type(plain) is list:
-            return [self.current(each) for each in plain]
-        if type(plain) is dict:
-            return {self.current(key): self.below(key).current(each) for key, each in plain.items()}
-        for adapter in self._adapters if type(plain) is str else ():
-            with suppress(Exception):  # The text belongs to another of the types.
-                value = adapter.validate_strings(plain)
-                text = adapter.dump_python(value, mode="json")
-                if adapter.validate_strings(text) == value:  # The text of a secret is not its value.
-                    return text
-        return plain
-
-    def below(self, key: Any) -> Spelling:
-        """Return the spelling of a record's field, or of a dictionary's values."""
-        if key not in self._fields:
-            if not (trees := [each.fields[key][1] for each in self._records if key in each.fields]):
-                return self
-            maps = [each for each in self._trees if each.kind is Kind.PAIRS]  # It may be a key of these, too.
-            self._fields[key] = Spelling(*trees, *(each.inner[1] for each in maps))
-        return self._fields[key]
-
-    @cached_property
-    def _adapters(self) -> list[Any]:
-        leaves = [each for each in self._trees if each.kind is Kind.LEAF and each.cls is not None]
-        classes = {each.cls for each in leaves} - {type(None)}
-        if len(classes) > 1 or any(each.kind is Kind.UNTYPED for each in self._trees):
-            # A text may belong to another of the types, and almost any would pass for a path or a number.
-            leaves = [each for each in leaves if each.cls.__name__.startswith("IPv")]
-        return [adapter for each in leaves if (adapter := _adapter_of(each)) is not None]
+def number_in(value: Any) -> Decimal | None:
+    """Return the number that a value or its text stands for, or None. A float counts as it is printed."""
+    if type(value) in NUMBERS or (type(value) is str and _NUMBER.fullmatch(value)):
+        return Decimal(str(value))
+    return None
 
 
-def _in_same_place(tree: Tree) -> list[Tree]:
-    if tree.kind is not Kind.RECORD:
-        return tree.inner
-    has_no_keys = tree.record.by_position or (tree.is_model and tree.cls.__pydantic_root_model__)
-    return [*subclass_trees(tree), *(tree.inner if has_no_keys else ())]
+def spells(stored: Any, value: Any) -> bool:
+    """Whether a stored scalar stands for exactly this loaded value."""
+    if isinstance(value, enum.Enum):
+        value = value.value
+    if type(stored) is datetime:  # It is stored in UTC.
+        value = _parsed(value, datetime) if type(value) is str else value
+        return isinstance(value, datetime) and bool(value.tzinfo) and value.astimezone(UTC) == stored
+    if type(stored) in (str, bytes):
+        return _is_text_of(stored, value)
+    if type(stored) is int and type(value) is float:
+        return stored == value
+    if (number := number_in(stored)) is not None and isinstance(value, (*NUMBERS, str)):
+        return bool(stored == value or str(stored) == str(value) or number == number_in(value))
+    return stored is value or (isinstance(value, Number) and bool(stored == value))
 
 
-def _adapter_of(leaf: Tree) -> Any:
-    """Return what converts between a class and its text, without the application's validators, or None."""
-    if "spelling" not in leaf.memo:
-        adapter = None
-        if str(leaf.cls.__module__).partition(".")[0] in _MODULES:
-            with suppress(Exception):  # Pydantic is not installed, or does not know the class.
-                import pydantic
+def _is_text_of(stored: str | bytes, value: Any) -> bool:
+    if isinstance(value, type(stored)):
+        return stored == value
+    if number_in(stored) is not None and (type(value) in NUMBERS or isinstance(value, TIMES)):
+        return stored in (str(value), str(value).removesuffix(".0"))
+    if value is None or hasattr(value, "get_secret_value"):  # A secret would be stored as asterisks.
+        return False
+    parsed = _parsed(stored, type(value))
+    if isinstance(parsed, datetime | time):
+        return bool(parsed.isoformat() == value.isoformat())
+    return parsed is not None and bool(token(parsed) == token(value))
 
-                adapter = pydantic.TypeAdapter(leaf.cls)
-        leaf.memo["spelling"] = adapter
-    return leaf.memo["spelling"]
+
+def _parsed(text: str | bytes, cls: Any) -> Any:
+    """Return the instance that a text stands for, without the application's validators, or None."""
+    if str(cls.__module__).partition(".")[0] not in _MODULES:
+        return None
+    with suppress(TypeError, msgspec.DecodeError):
+        return msgspec.msgpack.decode(msgspec.msgpack.encode(text), type=cls)
+    with suppress(Exception):  # Pydantic is not installed, or rejects the class or the text.
+        return _adapter_of(cls).validate_python(text)
+    return None
+
+
+@lru_cache(maxsize=256)
+def _adapter_of(cls: Any) -> Any:
+    import pydantic
+
+    return pydantic.TypeAdapter(cls)
+
+
+def sketch(plain: Any) -> frozenset[tuple[Any, Any]]:
+    """Return the scalars in plain data, each with its innermost key, in a form that most spellings share."""
+    found, left = set(), [(None, plain)]
+    while left:
+        key, each = left.pop()
+        if isinstance(each, dict):
+            left += each.items()
+        elif isinstance(each, list | tuple):
+            left += [(key, item) for item in each]
+        else:
+            found.add((key, _roughly(each)))
+    return frozenset(found)
+
+
+def _roughly(scalar: Any) -> Any:
+    if (number := number_in(scalar)) is not None:
+        return number
+    if type(scalar) is str:
+        try:
+            scalar = datetime.fromisoformat(scalar)
+        except ValueError:
+            return scalar.lower().replace("-", "").rstrip("/")
+    return scalar if type(scalar) is datetime else repr(scalar)

@@ -76,7 +76,7 @@ class Translation:
 
     def __init__(self, reader: Types, writer: Types, *, replicated: bool = False) -> None:
         self._reader, self._writer, self._replicated = distinct(reader), distinct(writer), replicated
-        self._is_same = reader == writer
+        self.written, self._is_same = writer, reader == writer
         self._affected = self._affected_pairs() if writer and not self._is_same else set()
 
     @property

@@ -12,7 +12,7 @@ from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.evolution.compatibility import Types
 from oarlock.machine.evolution.schema import Defaults
-from oarlock.machine.levels import LEVEL
+from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.versions import NewerVersion, VersionDeclaration
 
 FORMAT = 1
@@ -49,6 +49,10 @@ class SnapshotContent(msgspec.Struct, array_like=True, frozen=True):
     """From feature level 3: the checksum of each setting that a derived snapshot omits."""
     decimal: DecimalSettings | None = None
     """From feature level 3: the decimal context, if commands have changed it."""
+
+    @property
+    def overrules_validators(self) -> bool:  # compat-data: 0.2 lets validators change what it loads
+        return self.format >= LEVEL_FORMATS[Since.DETAILS]
 
 
 class DecodedSnapshot(msgspec.Struct, frozen=True):

@@ -16,7 +16,7 @@ import msgspec
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, UsageError
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.evolution.compatibility import Types, checksum
-from oarlock.machine.evolution.renames import has_renamed_keys, store_keys_in_place
+from oarlock.machine.evolution.renames import has_renamed_keys, rename_to_stored_keys
 from oarlock.machine.evolution.schema import Defaults, Schema
 from oarlock.machine.evolution.state_names import names_in
 from oarlock.machine.parts import Parts, is_annotated, parts_of
@@ -46,6 +46,7 @@ from oarlock.machine.values.round_trip import (
     may_lose_zones,
     with_zones,
 )
+from oarlock.machine.values.type_tree import tree_of
 from oarlock.machine.versions import VersionDeclaration, declared_by
 
 VALUES_MAX = 20_000_000
@@ -160,6 +161,13 @@ class SnapshotMethods:
         except Exception as error:  # the class works without snapshots, whatever its annotations are
             raise UsageError(str(error)) from None
 
+    @property
+    def has_own_restore(self) -> bool:
+        """Whether a `restore` of the application may get to see the decoded state."""
+        if self.is_derived:
+            return not all(map(is_incremental, machines_in(self.machine)[:-1]))
+        return not self.incremental
+
     def _leaves(self) -> list[SnapshotMethods]:
         return [each for part in self.parts.values() for each in part._leaves()] if self.parts else [self]
 
@@ -233,7 +241,7 @@ class SnapshotMethods:
         A class's own `restore` may have put such a dictionary anywhere.
         """
         if self.derived is not None:
-            store_keys_in_place(self.codec.tree, self.derived.snapshot(twin))
+            rename_to_stored_keys(self.codec.tree, self.derived.snapshot(twin))
         return self.is_derived or not has_renamed_keys(self.codec.tree)
 
     def encode_state(self, state: Any, *, tags: bool = True, is_exact: bool = False) -> bytes:
@@ -275,6 +283,11 @@ class SnapshotMethods:
         # Check one instance per class, for speed: the cause is usually a field type such as `SecretStr`.
         if kind not in self.checked:
             self.checked.add(kind)
+            if any(
+                each.is_model and each.cls.model_config.get("use_enum_values")
+                for each in tree_of(kind).records
+            ):
+                return fields  # Only details restore its enum members, so the trial restore judges it.
             try:
                 restored = from_fields(kind, fields)
             except ValueError:  # A validator rejects it, which the trial restore judges.

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from functools import cache, partial
 from typing import Any
-from zlib import crc32
 
 import msgspec
 
@@ -14,41 +13,37 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.evolution.compatibility import Types, Untranslatable, checksum, is_listed
-from oarlock.machine.evolution.misfits import misfits_in, reinterpretation
-from oarlock.machine.evolution.placement import placed
+from oarlock.machine.evolution.findings import Stored, load_stored, refusal_of, unretired
+from oarlock.machine.evolution.losses import Cause, Loss
+from oarlock.machine.evolution.misfits import misfits_in
+from oarlock.machine.evolution.places import Converter
 from oarlock.machine.evolution.remedies import Remedies
-from oarlock.machine.evolution.rewritten_fields import rewritten_field
-from oarlock.machine.evolution.rounding import rounding_in
 from oarlock.machine.evolution.state_names import names_in
 from oarlock.machine.evolution.translation import Translation
-from oarlock.machine.levels import Since
 from oarlock.machine.parts import Parts, keeping_parts
 from oarlock.machine.snapshots.contents import all_attributes
 from oarlock.machine.snapshots.cursor import Chunks, Cursor
 from oarlock.machine.snapshots.format import (
-    LEVEL_FORMATS,
     DecodedSnapshot,
     SnapshotContent,
     check_header,
 )
-from oarlock.machine.snapshots.incremental import FrozenState
 from oarlock.machine.snapshots.initial import machines_in, run_hooks
 from oarlock.machine.snapshots.methods import SnapshotMethods, UnknownField
 from oarlock.machine.snapshots.part_details import details_of_part
 from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece
 from oarlock.machine.snapshots.stand_ins import Endless, Trial
-from oarlock.machine.snapshots.state_capture import Drop, frozen_header, ignore_drop
+from oarlock.machine.snapshots.state_capture import Drop, ignore_drop
 from oarlock.machine.snapshots.streaming import StateStream, battery_at, read_outline
-from oarlock.machine.values.details import Details, with_details
-from oarlock.machine.values.encoded import Encoded, array_header, decode_plain
-from oarlock.machine.values.pydantic_models import Incomplete, encode_value, is_model
+from oarlock.machine.values.details import with_details
+from oarlock.machine.values.encoded import Encoded, decode_plain
+from oarlock.machine.values.pydantic_models import encode_value, is_model
 from oarlock.machine.values.unordered_checksum import unordered
 from oarlock.machine.values.warnings import warn_once
 from oarlock.machine.versions import at_version
 
 WHOLE_BYTES_MAX = 256 << 10
 """A snapshot up to this size is decoded in one piece, and a larger one as a stream."""
-_SLICE_ITEMS = 1024
 
 
 class StateReader:
@@ -270,96 +265,75 @@ class StateReader:
         self, encoded: bytes | msgspec.Raw, drop: Drop, content: SnapshotContent | None
     ) -> Any:
         """Decode the state of a state machine that has no parts."""
-        details = None
-        if content is not None:
-            encoded, details = self._translated(encoded, content)
-        state, schema = self.methods.codec.load(encoded), self.methods.schema
-        may_differ = (schema.has_fields or schema.validates) and drop is not ignore_drop
-        differs = may_differ and not self._is_complete(state, encoded)
-        if differs:
-            self._drop_unknown_fields(encoded, drop, self._retired(content))
-        if content is None:
-            return state
-        state = with_details(state, placed(details, state, encoded))
-        is_changed = content.types.get(self.methods.path) != schema.types
-        may_be_retyped = is_changed or any(each.kind == "any" for each in schema.types)
-        if differs and may_be_retyped and (problem := reinterpretation(self.methods.codec.tree, encoded)):
-            raise Untranslatable(problem)
-        if (is_changed and schema.converts) or (differs and schema.validates):
-            self._refuse_rounding(state, encoded)  # This comes after the details, which may undo a rounding.
-        if differs and schema.validates and content.format >= LEVEL_FORMATS[Since.DETAILS]:
-            return self._as_stored(state, encoded, details)
-        return state
+        codec = self.methods.codec
+        if content is None and (drop is ignore_drop or not self.methods.schema.has_fields):
+            return codec.load(encoded)
+        stored = Stored(encoded, None, []) if content is None else self._translated(encoded, content)
+        written_again = cache(partial(self._written_again, stored))
 
-    def _refuse_rounding(self, state: Any, encoded: bytes | msgspec.Raw) -> None:
-        if problem := rounding_in(encoded, partial(self.methods.encode_state, state)):
-            raise IncompatibleCode(f"the snapshot does not match {self.methods.name}: {problem}")
+        def is_harmless(loss: Loss) -> bool:
+            if content is None:  # The writer compares the restored objects, with their details.
+                return loss.cause is not Cause.UNKNOWN or loss.place.converter is Converter.RAN
+            if (again := written_again()) is None:  # Without twins, the writer has accepted such a change.
+                return (
+                    loss.cause is not Cause.UNKNOWN
+                    and stored.written == self.methods.schema.types
+                    and not codec.has_code
+                )
+            return bool(again) and _identity(loss) in again
 
-    def _drop_unknown_fields(self, encoded: bytes | msgspec.Raw, drop: Drop, retired: list[str]) -> None:
-        derived = cache(partial(self._derived_fields, encoded))
-        for name, value in self.methods.schema.unknown_fields(encoded, retired):
+        keeps = content is not None and content.overrules_validators
+        found = load_stored(codec, stored, keeps=keeps, is_harmless=is_harmless)
+        for loss in found.destroyed:
+            if keeps or loss.problem:
+                raise refusal_of(loss)
+        for loss in unretired(found.unknown, self._retired(content)):
             try:
-                drop(name, value)
+                drop(str(loss.place.key), loss.stored)
             except IncompatibleCode:
-                if (name, unordered(encode_value(value))) not in derived():
+                if not is_harmless(loss) and _identity(loss) not in (written_again() or ()):
                     raise
+        found.warn(self)
+        if found.changed:
+            warn_once(self, f"a validator has changed {found.changed[0].place} while the snapshot was loaded")
+        return with_details(found.value, found.details_from(stored))
+
+    def decode_kept(self, encoded: bytes) -> Any:
+        """Decode a state that was just encoded, and overrule its validators as a start would."""
+        return load_stored(
+            self.methods.codec, Stored(encoded, None, self.methods.schema.types), keeps=True
+        ).value
 
     def _retired(self, content: SnapshotContent | None) -> list[str]:
         """Return the names that were retired when a snapshot was written."""
-        declared, version = self.methods.declared, 0 if content is None else content.version
-        return [name for name in declared.retired if declared.is_retired(name, version)]
+        return self.methods.declared.retired_at(0 if content is None else content.version)
 
-    def _translated(
-        self, encoded: bytes | msgspec.Raw, content: SnapshotContent
-    ) -> tuple[bytes | msgspec.Raw, Details | None]:
+    def _translated(self, encoded: bytes | msgspec.Raw, content: SnapshotContent) -> Stored:
         """Return a stored state and its details as this code would have stored them. Raises `ValueError`."""
         written, retired = content.types.get(self.methods.path, []), self._retired(content)
         translation = Translation(self.methods.schema.types, written, replicated=True)
-        return translation.rewrite(encoded, details_of_part(content, self.methods.path), retired)
-
-    def _as_stored(self, state: Any, encoded: bytes | msgspec.Raw, details: Details | None) -> Any:
-        """Undo what validators have changed in a decoded state. Raises `IncompatibleCode`."""
-        if not (field := rewritten_field(self.methods.codec.tree, encoded, self.methods.encode_state(state))):
-            return state
-        where = f"{self.methods.path}.{field}".strip(".")[:100]
-        with suppress(Incomplete, *DECODE_ERRORS):
-            state = self.methods.codec.rebuild(encoded)
-            state = with_details(state, placed(details, state, encoded))
-            if not rewritten_field(self.methods.codec.tree, encoded, self.methods.encode_state(state)):
-                warn_once(self, f"{where} keeps its stored value, although its class would now change it")
-                return state
-        raise IncompatibleCode(
-            f"this code would change the stored value of {where} while it reads the snapshot. Validators and "
-            "`__post_init__` also run on stored values: first convert those with a command or an upgrade, "
-            "and then deploy this code"
+        return Stored(
+            *translation.rewrite(encoded, details_of_part(content, self.methods.path), retired), written
         )
 
-    def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
-        """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
-        try:
-            twin, _ = self.methods.restored_twin(partial(self.methods.codec.load, encoded), len(encoded))
-            if twin is None:
-                return set()
-            again = encode_value(self.methods.pair.snapshot(twin))
-        except Exception:  # the caller reports the field
-            return set()
-        return {
-            (name, unordered(encode_value(value)))
-            for name, value in self.methods.schema.unknown_fields(again)
-        }
+    def _written_again(self, stored: Stored) -> set[tuple[str, int]] | None:
+        """Return the values that `restore` ignores or converts, but that `snapshot` then writes again.
 
-    def _is_complete(self, state: Any, encoded: bytes | msgspec.Raw) -> bool:
-        """Whether decoding is certain to have kept every field.
-
-        This check is faster than searching for unknown fields.
+        Return None if the state machine cannot be copied to find that out.
         """
-        if self.methods.codec.is_extended:
-            return False
-        if not self.methods.incremental:
-            return memoryview(encoded) == encode_value(state)
-        *head, items = msgspec.structs.astuple(state)
-        total = crc32(frozen_header(FrozenState(tuple(head), 0, ()), len(items)))
-        for start in range(0, len(items), _SLICE_ITEMS):  # in slices, to save memory
-            some = items[start : start + _SLICE_ITEMS]
-            total = crc32(encode_value(some)[len(array_header(len(some))) :], total)
-        return total == crc32(encoded)
+        methods, encoded = self.methods, stored.encoded
+        if not methods.has_own_restore:
+            return set()
+        try:
+            twin, _ = methods.restored_twin(partial(methods.codec.load, encoded), len(encoded))
+            if twin is None:
+                return None
+            again = Stored(methods.encode_state(methods.pair.snapshot(twin)), None, stored.written)
+            found = load_stored(methods.codec, again, keeps=False)
+        except Exception:  # The caller reports the loss.
+            return set()
+        return set(map(_identity, [*found.unknown, *found.changed]))
+
+
+def _identity(loss: Loss) -> tuple[str, int]:
+    return str(loss.place), unordered(encode_value(loss.stored))

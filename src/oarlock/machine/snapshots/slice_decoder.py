@@ -12,29 +12,22 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from itertools import chain
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.machine.evolution.misfits import reinterpretation
-from oarlock.machine.evolution.placement import placed
-from oarlock.machine.evolution.rewritten_fields import rewritten_field
-from oarlock.machine.evolution.rounding import rounding_in
-from oarlock.machine.evolution.schema import Schema
+from oarlock.machine.evolution.compatibility import Types
+from oarlock.machine.evolution.findings import Stored, load_stored, unretired
 from oarlock.machine.snapshots.cursor import Cursor
 from oarlock.machine.snapshots.state_capture import Drop
 from oarlock.machine.snapshots.stored_details import StoredDetails
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.encoded import Step, header
-from oarlock.machine.values.gate import with_text_dates
-from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import ENCODED_TAG
 from oarlock.machine.values.records import Style
-from oarlock.machine.values.round_trip import comparison_for, has_annotated_dates, may_lose_zones, with_zones
 from oarlock.machine.values.type_tree import Kind, Tree, tree_of
 
 Route = tuple[str, ...]
@@ -51,64 +44,23 @@ class NeedsOnePiece(Exception):
     """A snapshot has to be decoded in one piece."""
 
 
-class _Type:
-    """Decodes and checks the values of one annotation."""
-
-    def __init__(self, annotation: Any) -> None:
-        self.codec = Codec(annotation)
-        self._schema = Schema(annotation, subclasses=True)
-        self._compare = comparison_for(annotation) if has_annotated_dates(annotation) else None
-
-    def load(self, encoded: bytes, details: Details, drop: Drop, is_changed: bool) -> tuple[Any, Any]:
-        """Return a decoded value, and its details as `placed` returns them."""
-        value, schema = self.codec.load(encoded), self._schema
-        may_differ = schema.has_fields or schema.validates
-        differs = may_differ and not self._encodes_as(value, encoded)
-        for name, each in schema.unknown_fields(encoded) if differs else ():
-            drop(name, each)
-        was_validated = differs and schema.validates
-        may_round = was_validated or (is_changed and schema.converts)
-        if may_round and rounding_in(encoded, lambda: self._encode(value)):
-            raise NeedsOnePiece
-        if was_validated and reinterpretation(self.codec.tree, encoded):
-            raise NeedsOnePiece
-        if was_validated and rewritten_field(self.codec.tree, encoded, self._encode(value)):
-            raise NeedsOnePiece
-        return value, placed(details, value, encoded, is_exact=may_differ and not differs)
-
-    def _encodes_as(self, value: Any, encoded: bytes) -> bool:
-        """Whether decoding has lost and changed nothing, with datetimes in either of their two forms."""
-        if self.codec.is_extended:
-            return False
-        with suppress(TypeError):  # Records are keys.
-            if self._compare is not None and encoded == with_text_dates(value):
-                return True
-        return encoded == encode_value(value)
-
-    def _encode(self, value: Any) -> bytes:
-        encoded = encode_value(form := self.codec.tagged(value))
-        if self._compare is None or not may_lose_zones(encoded):
-            return encoded
-        return with_zones(form, encoded, self.codec.load, self._compare) or encoded
-
-
 class _ByPosition:
     """Hands out the details of a container's values, in the order of their positions."""
 
     def __init__(self, details: StoredDetails) -> None:
         self._left = details.inner()
         self._next = next(self._left, None)
-        self._position = 0
+        self.position = 0
 
     def take(self, count: int) -> dict[Step, StoredDetails]:
         """Return the details of the next values, by their position among these."""
-        start, self._position = self._position, self._position + count
+        start, self.position = self.position, self.position + count
         found: dict[Step, StoredDetails] = {}
         while self._next is not None:
             step, details = self._next
             if not isinstance(step, int) or step < start:
                 raise NeedsOnePiece
-            if step >= self._position:
+            if step >= self.position:
                 break
             found[step - start] = details
             self._next = next(self._left, None)
@@ -126,20 +78,30 @@ class SliceDecoder:
     """Decodes the state of one state machine that has no parts.
 
     Args:
-        is_changed: Whether the writer had other types, for which no translation is needed.
+        written: The writer's types, for which no translation is needed.
+        retired: The fields whose values may be dropped.
         batteries: Takes the items of the large batteries, which are then missing from the decoded state.
+        keeps: See `load_stored`.
     """
 
     def __init__(
-        self, cursor: Cursor, drop: Drop, is_changed: bool, batteries: dict[Route, Consumer]
+        self,
+        cursor: Cursor,
+        drop: Drop,
+        written: Types,
+        retired: list[str],
+        batteries: dict[Route, Consumer],
+        *,
+        keeps: bool,
     ) -> None:
-        self._cursor, self._drop, self._is_changed, self._batteries = cursor, drop, is_changed, batteries
-        self._types: dict[tuple[Tree, bool], _Type] = {}
+        self._cursor, self._drop, self._batteries = cursor, drop, batteries
+        self._written, self._retired, self._keeps = written, retired, keeps
+        self._codecs: dict[tuple[Tree, bool], Codec] = {}
         self._shared: dict[int, Any] = {}
 
     @property
     def has_skipped_validators(self) -> bool:
-        return any(each.codec.has_skipped_validators for each in self._types.values())
+        return any(each.has_skipped_validators for each in self._codecs.values())
 
     def read(self, tree: Tree, details: StoredDetails | None, route: Route | None = None) -> Any:
         """Decode the next value."""
@@ -156,7 +118,7 @@ class SliceDecoder:
         elif inner.kind is Kind.PAIRS:
             value = self._pairs(inner, _ByPosition(details))
         else:
-            value = inner.cls(self._items(inner, _ByPosition(details)))
+            value = self._collection(inner, _ByPosition(details))
         return with_details(value, own, shared=self._shared)
 
     def _divisible(self, tree: Tree) -> Tree | None:
@@ -175,15 +137,26 @@ class SliceDecoder:
         return tree if tree.kind in ((Kind.PAIRS,) if is_map else (Kind.ITEMS, Kind.PLACES)) else None
 
     def _decode(self, tree: Tree, is_slice: bool, encoded: bytes, details: Details) -> Any:
-        if (known := self._types.get((tree, is_slice))) is None:
-            known = self._types[tree, is_slice] = _Type(_slice_of(tree) if is_slice else tree.annotation)
-        value, details = known.load(encoded, details, self._drop, self._is_changed)
-        return with_details(value, details, shared=self._shared)
+        if (codec := self._codecs.get((tree, is_slice))) is None:
+            codec = self._codecs[tree, is_slice] = Codec(_slice_of(tree) if is_slice else tree.annotation)
+        found = load_stored(codec, stored := Stored(encoded, details, self._written), keeps=self._keeps)
+        if found.changed:
+            raise NeedsOnePiece
+        found.warn(self)
+        for loss in unretired(found.unknown, self._retired):
+            self._drop(str(loss.place.key), loss.stored)
+        return with_details(found.value, found.details_from(stored), shared=self._shared)
 
     def _slice(self, tree: Tree, count: int, data: memoryview, details: _ByPosition) -> Any:
         inner = {step: each.whole() for step, each in details.take(count).items()}
         encoded = header(count, is_map=tree.kind is Kind.PAIRS) + data
         return self._decode(tree, True, encoded, Details(inner or None))
+
+    def _collection(self, tree: Tree, details: _ByPosition) -> Any:
+        value = tree.cls(self._items(tree, details))
+        if len(value) != details.position:  # A set has merged the items of different slices.
+            raise NeedsOnePiece
+        return value
 
     def _items(self, tree: Tree, details: _ByPosition) -> Iterator[Any]:
         return chain.from_iterable(self._slices_of_items(tree, details))

@@ -110,7 +110,9 @@ class StateStream:
             route: partial(self._stand_by, (*owner, *route), battery)
             for route, battery in (_batteries_of(methods) if is_plain else ())
         }
-        decoder = SliceDecoder(self._cursor, self._drop, written != ours, dict(consumers))
+        retired = methods.declared.retired_at(self._content.version)
+        keeps = self._content.overrules_validators and not methods.has_own_restore
+        decoder = SliceDecoder(self._cursor, self._drop, written, retired, dict(consumers), keeps=keeps)
         state = decoder.read(methods.codec.tree, stored_details(self._content, methods.path), ())
         methods.codec.has_skipped_validators |= decoder.has_skipped_validators
         return state

@@ -22,7 +22,7 @@ from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.evolution.compatibility import checksum
 from oarlock.machine.evolution.former_names import former_names
-from oarlock.machine.evolution.renames import store_keys_in_place
+from oarlock.machine.evolution.renames import rename_to_stored_keys
 from oarlock.machine.evolution.schema import Defaults
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import CaptureFailed
@@ -438,7 +438,7 @@ class StateWriter:
                     if not inspection.detailed:
                         whole = self._add_whole(batch.decoded, whole)
                     self._omit(self._check_items(0, batch, inspection), inspection)
-                    store_keys_in_place(self.methods.codec.tree.inner[-1], batch.decoded)
+                    rename_to_stored_keys(self.methods.codec.tree.inner[-1], batch.decoded)
                     walk.add(batch.decoded)
                     raw = crc32(batch.encoded, raw)
                     yield

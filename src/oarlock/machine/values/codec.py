@@ -110,6 +110,10 @@ class Codec:
         """Decode a value whose fields keep their stored values, whatever validators make of them."""
         return Reader(untyped=untyped, verbatim=True).read(self.tree, encoded)
 
+    def keep(self, encoded: bytes | Raw) -> Any:
+        """Like `rebuild`, but only for the fields from which validators would take something away."""
+        return Reader(verbatim=True, only_losses=True).read(self.tree, encoded)
+
 
 def was_interrupted(decode: Callable[[Any], object], encoded: bytes | Raw) -> bool:
     """Return whether a failed decoding succeeds now, so that its exception came from a signal handler."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import date, datetime
 from typing import Any
 
@@ -99,37 +98,7 @@ def validate(kind: Any, plain: dict[str, Any], built: dict[str, Any]) -> Any:
         raise
 
 
-def rebuild(
-    kind: Any,
-    plain: dict[str, Any],
-    built: dict[str, Any],
-    read: Callable[[str], Any],
-    respell: Callable[[str, Any], Any],
-) -> Any:
-    """Like `validate`, but the fields keep their stored values, even if a validator changes or rejects them.
-
-    Args:
-        read: Decodes a stored field without the model's validators.
-        respell: Gives the plain data of a field the current `Spelling`.
-    """
-    try:
-        model = validate(kind, plain, built)
-    except (MemoryError, RecursionError):
-        raise
-    except Exception as error:
-        model = _construct(kind, plain, built, read)
-        if model is None or _changed_fields(model, plain, respell):
-            raise Incomplete from error
-        return model
-    for name in _changed_fields(model, plain, respell):
-        with suppress(
-            ValueError, msgspec.ValidationError
-        ):  # A validator converts the field from an older type.
-            vars(model)[name] = read(name)
-    return model
-
-
-def _construct(kind: Any, plain: dict[str, Any], built: dict[str, Any], read: Callable[[str], Any]) -> Any:
+def construct(kind: Any, plain: dict[str, Any], built: dict[str, Any], read: Callable[[str], Any]) -> Any:
     """Return a model without running its validators, or None if it might lack something."""
     fields, stored = kind.model_fields, plain.keys() | built.keys()
     if kind.__private_attributes__ and kind.__pydantic_decorators__.model_validators:
@@ -142,25 +111,6 @@ def _construct(kind: Any, plain: dict[str, Any], built: dict[str, Any], read: Ca
     model = kind.model_construct(**values)
     vars(model).update({name: each for name, each in values.items() if name in fields})  # despite aliases
     return model
-
-
-def _changed_fields(model: Any, stored: dict[str, Any], respell: Callable[[str, Any], Any]) -> list[str]:
-    """Return the stored fields of a model that would now be stored with other values."""
-    fields = fields_of(model)
-    fields = {"root": fields} if type(model).__pydantic_root_model__ else fields
-    known = [name for name in stored if name in type(model).model_fields and name in fields]
-    return [
-        name
-        for name in known
-        if fields[name] != stored[name]
-        and not _is_alike(respell(name, fields[name]), respell(name, stored[name]), getattr(model, name))
-    ]
-
-
-def _is_alike(new: Any, stored: Any, value: Any) -> bool:
-    if isinstance(value, set | frozenset) and type(stored) is list:  # Its order differs between processes.
-        return sorted(map(repr, new)) == sorted(map(repr, stored))
-    return bool(new == stored)
 
 
 def read_field(tree: Any, plain: Any, model: Any) -> Any:

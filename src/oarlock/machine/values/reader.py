@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, Literal, get_origin
 
@@ -16,11 +17,22 @@ from msgspec import Raw, ValidationError
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.evolution.losses import (
+    ABSENT,
+    DESTRUCTIVE,
+    Cause,
+    LossSearch,
+    Versions,
+    by_key,
+    is_destructive,
+)
+from oarlock.machine.evolution.places import Place, place_of
 from oarlock.machine.evolution.renames import with_current_names
-from oarlock.machine.evolution.spelling import Spelling
 from oarlock.machine.values import pydantic_models
 from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.pydantic_models import encode_value, from_fields
+from oarlock.machine.values.copying import deep_copy
+from oarlock.machine.values.encoded import decode_plain
+from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of, from_fields
 from oarlock.machine.values.records import Style
 from oarlock.machine.values.tags import COLLECTIONS, LITERALS, TAG, VALUE, named
 from oarlock.machine.values.type_tree import Kind, Tree, leaves_of, tree_of
@@ -28,6 +40,8 @@ from oarlock.machine.values.type_tree import Kind, Tree, leaves_of, tree_of
 ENCODED_TAG = encode_value(TAG)
 _DEPTH_MAX = 200
 """How deep the reader follows types. A value that one member reads must not overflow another one's stack."""
+_UNREADABLE = (ValueError, ValidationError, RuntimeError, TypeError)
+"""What Pydantic and msgspec raise for data, or for a class, that only a validator can read."""
 _ANY = tree_of(Any)
 _split = msgpack_decoder(list[Raw]).decode
 _decode_plain = msgspec.msgpack.Decoder().decode
@@ -40,10 +54,21 @@ class Reader:
         untyped: Whether values under `Any` can have tags.
         verbatim: Whether fields keep their stored values, whatever the application's code does with them.
         model: The model whose fields are being read without its validators. Pydantic has encoded them.
+        only_losses: Whether `verbatim` leaves a field alone to which that code has only added something.
+        bare: Whether the validators inside the annotations of that model's fields are left out, too.
     """
 
-    def __init__(self, *, untyped: bool = False, verbatim: bool = False, model: Any = None) -> None:
+    def __init__(
+        self,
+        *,
+        untyped: bool = False,
+        verbatim: bool = False,
+        model: Any = None,
+        only_losses: bool = False,
+        bare: bool = False,
+    ) -> None:
         self._untyped, self._verbatim, self._model = untyped, verbatim, model
+        self._only_losses, self._bare = only_losses, bare
         self._depth = 0
 
     def read(self, tree: Tree, encoded: bytes | Raw, path: str = "$") -> Any:
@@ -51,6 +76,8 @@ class Reader:
         data = bytes(encoded if self._depth else with_current_names(tree, encoded))
         has_tags = ENCODED_TAG in data and (bool(tree.records) or (self._untyped and tree.has_untyped))
         is_simple = not (has_tags or (self._verbatim and tree.has_code))
+        if self._bare and is_simple:
+            is_simple = not any(each.metadata or each.kind is Kind.RECORD for each in tree.walk())
         if self._model is not None and (tree.kind is Kind.LEAF or is_simple):
             try:
                 return pydantic_models.read_field(tree, _decode_plain(data), self._model)
@@ -101,6 +128,8 @@ class Reader:
             return self.read(found[0], data, path)
         if name is not None:
             raise _unknown(tree, name, path)
+        if self._model is not None:  # Pydantic can tell the alternatives apart.
+            return pydantic_models.read_field(tree, _decode_plain(data), self._model)
         if not found:
             raise ValidationError(f"the value is none of {tree.annotation} - at `{path}`")
         first, second = (getattr(each.cls, "__name__", "Any") for each in found[:2])
@@ -140,7 +169,20 @@ class Reader:
                 given[key] = self.read(_ANY, part, f"{path}.{key}")
             elif record.closed or record.style is Style.NAMED_TUPLE:
                 raise ValidationError(f"Object contains unknown field `{key}` - at `{path}`")
-        return _at(path, lambda each: record.build(each, verbatim=self._verbatim), given)
+        if not (self._only_losses and record.has_code):
+            return _at(path, lambda each: record.build(each, verbatim=self._verbatim), given)
+        # The class's code gets a copy, because it may change a field in place.
+        value = _at(path, lambda each: record.build(each, verbatim=True, resets=False), deep_copy(given))
+        stored = by_key(tree, decode_plain(data)) or {}
+        for key, (name, _) in tree.fields.items():
+            place, loaded = place_of(tree).field(tree, key), getattr(value, name, ABSENT)
+            if name in given and self._differs(Versions(place, stored[key], ABSENT, loaded)):
+                record.assign(value, name, given[name])
+        return value
+
+    def _differs(self, field: Versions) -> bool:
+        causes = (*DESTRUCTIVE, Cause.REORDERED, *(() if self._only_losses else (Cause.EXTENDED,)))
+        return any(each.cause in causes for each in losses_in(field))
 
     def _read_model(self, tree: Tree, data: bytes, path: str, is_tagged: bool) -> Any:
         is_root = tree.cls.__pydantic_root_model__
@@ -158,19 +200,49 @@ class Reader:
             return from_fields(tree.cls, _decode_plain(data))
         if not self._verbatim:
             return pydantic_models.validate(tree.cls, plain, built)
-        inside = self._inside(tree.cls)
+        return self._rebuild_model(tree, plain, built, path)
 
-        def read(key: str) -> Any:
-            return inside.read(tree.fields[key][1], parts[key], f"{path}.{key}")
+    def _rebuild_model(self, tree: Tree, plain: dict[str, Any], built: dict[str, Any], path: str) -> Any:
+        """Build a model whose fields keep their stored values, whatever its validators do."""
 
-        def respell(key: str, value: Any) -> Any:
-            return Spelling(tree.fields[key][1]).current(value)
+        def read(key: str, *, bare: bool = False) -> Any:
+            reader = self._inside(tree.cls, bare=bare)
+            return reader.read(tree.fields[key][1], encode_value(plain[key]), f"{path}.{key}")
 
-        return pydantic_models.rebuild(tree.cls, plain, built, read, respell)
+        # Fields with tags reach the validators as objects, which these may change in place.
+        inputs = deep_copy((plain, built)) if built and self._only_losses else (plain, built)
+        rejection = None
+        try:
+            model = pydantic_models.validate(tree.cls, *inputs)
+        except (MemoryError, RecursionError):
+            raise
+        except Exception as error:
+            model, rejection = pydantic_models.construct(tree.cls, plain, built, read), error
+        if model is None:
+            raise Incomplete from rejection
+        for key, field in _fields_of_model(tree, plain, model, bypassed=rejection is not None).items():
+            if not self._differs(field):
+                continue
+            with suppress(*_UNREADABLE):
+                vars(model)[key] = read(key, bare=True)
+                if not is_destructive(losses_in(_fields_of_model(tree, plain, model, bypassed=True)[key])):
+                    continue
+            if rejection is not None:
+                raise Incomplete from rejection
+            vars(model)[key] = field.loaded
+        if self._only_losses:
+            vars(model).update({key: each for key, each in built.items() if key in tree.fields})
+        return model
 
-    def _inside(self, model: Any) -> Reader:
+    def _inside(self, model: Any, *, bare: bool = False) -> Reader:
         """Return the reader for a model's fields: those that Pydantic has encoded, or (None) the others."""
-        reader = Reader(untyped=self._untyped, verbatim=self._verbatim, model=model)
+        reader = Reader(
+            untyped=self._untyped,
+            verbatim=self._verbatim,
+            model=model,
+            only_losses=self._only_losses,
+            bare=bare,
+        )
         reader._depth = self._depth + 1
         return reader
 
@@ -184,6 +256,34 @@ _READS: dict[Kind, Callable[[Reader, Tree, bytes, str], Any]] = {
     Kind.CHOICE: Reader._choice,
     Kind.RECORD: Reader._record,
 }
+
+
+def _fields_of_model(
+    tree: Tree, stored: dict[str, Any], model: Any, *, bypassed: bool
+) -> dict[str, Versions]:
+    again, found = by_key(tree, fields_of(model)) or {}, {}
+    for key in filter(tree.fields.__contains__, stored):
+        place, loaded = place_of(tree).field(tree, key), vars(model).get(key, ABSENT)
+        found[key] = Versions(
+            place.bypassed() if bypassed else place, stored[key], again.get(key, ABSENT), loaded
+        )
+    return found
+
+
+def _is_readable(place: Place, plain: Any) -> bool:
+    for tree in place.trees:
+        try:
+            Reader(verbatim=True, model=place.model, bare=True).read(tree, encode_value(plain))
+        except (Incomplete, RecursionError):  # These say nothing against the type.
+            pass
+        except _UNREADABLE:
+            continue
+        return True
+    return False
+
+
+losses_in = LossSearch(_is_readable).losses
+"""Returns what a loaded value lacks of the stored one."""
 
 
 def _untagged(value: Any) -> Any:

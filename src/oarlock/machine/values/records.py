@@ -96,11 +96,12 @@ class Record:
         found = ((each.key, getattr(value, each.name, msgspec.UNSET)) for each in self.fields)
         return {key: each for key, each in found if each is not msgspec.UNSET}
 
-    def build(self, given: dict[str, Any], *, verbatim: bool) -> Any:
+    def build(self, given: dict[str, Any], *, verbatim: bool, resets: bool = True) -> Any:
         """Return an instance, given its fields by name. Models are not built here.
 
         Args:
             verbatim: Whether the fields keep their values, even if the class's code changes or rejects them.
+            resets: If False, `verbatim` only overrules a rejection.
         """
         if missing := [each.key for each in self.fields if each.required and each.name not in given]:
             raise msgspec.ValidationError(f"Object missing required field `{missing[0]}`")
@@ -108,9 +109,17 @@ class Record:
             return given
         if self.style is Style.NAMED_TUPLE:
             return tuple.__new__(self.cls, [given.get(each.name, each.default) for each in self.fields])
+        value = (self._build_struct if self.style is Style.STRUCT else self._build_object)(given, verbatim)
+        for name, each in given.items() if verbatim and resets and self.has_code else ():
+            self.assign(value, name, each)
+        return value
+
+    def assign(self, value: Any, name: str, new: Any) -> None:
+        """Set a field of an instance, even of a frozen one."""
         if self.style is Style.STRUCT:
-            return self._build_struct(given, verbatim)
-        return self._build_object(given, verbatim)
+            msgspec.structs.force_setattr(value, name, new)
+        else:
+            object.__setattr__(value, name, new)
 
     def _build_object(self, given: dict[str, Any], verbatim: bool) -> Any:
         value = self.cls.__new__(self.cls)
@@ -127,8 +136,6 @@ class Record:
             if not verbatim:
                 raise
             self._check_whole(value, error)
-        for name, each in given.items() if verbatim else ():
-            object.__setattr__(value, name, each)
         return value
 
     def _build_struct(self, given: dict[str, Any], verbatim: bool) -> Any:
@@ -140,8 +147,6 @@ class Record:
             if value is None:
                 raise
             self._check_whole(value, error)
-        for name, each in given.items() if verbatim and self.has_code else ():
-            msgspec.structs.force_setattr(value, name, each)
         return value
 
     def _check_whole(self, value: Any, error: Exception) -> None:

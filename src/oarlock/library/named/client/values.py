@@ -13,17 +13,18 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
 from oarlock.library.named.client.unknown_fields import Loss, partial_values, warn_of
 from oarlock.library.recipes.job import items_in_progress
-from oarlock.machine.evolution.compatibility import Mismatch, Untranslatable
-from oarlock.machine.evolution.misfits import reinterpretation
+from oarlock.machine.evolution.compatibility import Types, Untranslatable, checksum
+from oarlock.machine.evolution.findings import Stored, load_stored, refusal_of
+from oarlock.machine.evolution.losses import Cause
+from oarlock.machine.evolution.losses import Loss as FieldLoss
 from oarlock.machine.evolution.placement import placed
-from oarlock.machine.evolution.rounding import rounding_in
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.stored_types import StoredTypes
 from oarlock.machine.values.codec import was_interrupted
 from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
 from oarlock.machine.values.reader import ENCODED_TAG
-from oarlock.machine.values.type_tree import tree_of, with_subclasses
+from oarlock.machine.values.type_tree import Kind, tree_of, with_subclasses
 
 
 class StoredValue(msgspec.Struct, array_like=True):
@@ -50,8 +51,8 @@ class Values:
         self._type, self._tree = type_, tree_of(type_)
         schema = Schema(type_)
         self._types, self._classes = StoredTypes(type_), schema.classes
-        self._has_undescribed_types = any(each.kind == "any" for each in schema.types)
-        self._has_floats = any(each.cls is float for each in self._tree.walk())
+        self._names = {each.cls.__name__ for each in self._tree.records}
+        self._may_lose = any(each.cls is float or each.kind is Kind.RECORD for each in self._tree.walk())
 
     @property
     def is_outdated(self) -> bool:
@@ -96,6 +97,8 @@ class Values:
             fields = {each.field for each in translation.dropped(raw)}
         except DECODE_ERRORS:  # No handle has written this value, so it has no fields.
             return
+        with suppress(Exception):  # A value that cannot be read may be overwritten.
+            fields.update(field for _, field in self._decode(stored, retired)[1])
         _refuse(f"the value of {key!r:.100} in {name!r} has", fields, retired)
 
     def encode(self, value: object, name: str) -> bytes:
@@ -124,46 +127,55 @@ class Values:
             if was_interrupted(partial(self._decode, retired=retired), encoded):
                 raise
             raise UsageError(f"{name!r} has a value that is no {self._label}: {error}") from error
-        if lost := [each for each in lost if each.field not in retired]:
-            labels = {each.label for each in lost}
+        if lost := [(label, field) for label, field in lost if field not in retired]:
+            labels = {label for label, _ in lost}
             known = {*self._classes, *(each.cls for each in with_subclasses(self._tree))}
             classes = {each for each in known if each.__name__ in labels}
             if not classes or not classes.issubset(self._classes):  # Handles name the base of a subclass.
                 classes.update(self._classes)
-            fields = frozenset(each.field for each in lost)
+            fields = frozenset(field for _, field in lost)
             loss = Loss(fields, frozenset(classes), self._type, retired, encoded)
             partial_values.add(value, loss)
             warn_of(loss, name)
         return value
 
-    def _decode(self, encoded: bytes, retired: Collection[str]) -> tuple[Any, list[Mismatch]]:
-        """Return a value, and the fields that it has lost."""
+    def _decode(self, encoded: bytes, retired: Collection[str]) -> tuple[Any, list[tuple[str, str]]]:
+        """Return a value, and the class and the name of each field that it has lost, wholly or in part."""
         stored = decode_stored(encoded)
         translation = self._types.translation(stored.value, stored.types)
         raw, details = translation.rewrite(stored.value, stored.details, retired)
         # Validators are only overruled for what this type has stored. Any handle can write to a structure.
         codec, is_own = self._gate.codec, self._types.has_written(bytes(stored.value), stored.types)
-        value = codec.load(raw) if is_own else codec.decode(raw)
-        if self._has_floats and (problem := rounding_in(raw, partial(codec.encode, value))):
-            raise Untranslatable(problem)
-        # A writer of plain data has stored no types, and has left the meaning to the reader.
-        may_be_retyped = self._may_be_converted(value, raw) if is_own else bool(stored.types)
-        if may_be_retyped and (problem := reinterpretation(self._tree, raw)):
-            raise Untranslatable(problem)
-        if details is not None:
-            may_change = self._tree.has_code and not self._gate.exactness.covers_type
-            is_exact = is_own and not (may_change or self.has_tags(encoded))
-            value = with_details(value, placed(details, value, raw, is_exact=is_exact), trusted=False)
-        return value, translation.dropped(raw) if self._classes else []
+        if not self._may_lose:
+            value = codec.decode(raw)
+            return with_details(value, placed(details, value, raw), trusted=False), []
+        given = Stored(raw, details, translation.written, is_trusted=False)
+        # To another class, or to any class if plain data was stored, the value is input like any other.
+        is_edited = is_own or any(each.label in self._names for each in given.written)
+        found = load_stored(codec, given, keeps=is_edited, decode=None if is_own else codec.decode)
+        for loss in found.changed:
+            is_rounded = loss.cause is Cause.ROUNDED and type(loss.stored) is int
+            if is_rounded or (loss.cause is Cause.REINTERPRETED and stored.types):
+                raise refusal_of(loss)
+        found.warn(self)
+        losses = [each for each in found.unknown if not _has_default(each, given.written)]
+        losses += found.destroyed if is_edited else []
+        lost = {(each.place.label, str(each.place.key)) for each in losses if each.place.record}
+        if found.changed:  # The search does not look into a container that has lost items.
+            lost.update((each.label, each.field) for each in translation.dropped(raw))
+        return with_details(found.value, found.details_from(given), trusted=False), [*lost]
 
-    def _may_be_converted(self, value: object, raw: bytes | msgspec.Raw) -> bool:
-        """Whether decoding may have converted a field whose type is not stored, like one with constraints."""
-        if not self._has_undescribed_types:
-            return False
-        try:
-            return memoryview(raw) != self._gate.codec.encode(value)
-        except Exception:  # A serializer can raise anything.
-            return True
+
+def _has_default(loss: FieldLoss, written: Types) -> bool:
+    """Whether an unknown field has the default that its writer has given it."""
+    records = [each for each in written if each.kind in ("record", "array")]
+    defaults = [
+        sums
+        for node in [each for each in records if each.label == loss.place.label] or records
+        for position, (name, sums) in enumerate(zip(node.names, node.values, strict=False))
+        if loss.place.key in (name, f"#{position}")
+    ]
+    return bool(defaults) and all(checksum(loss.stored) in sums for sums in defaults)
 
 
 def _refuse(subject: str, fields: Collection[str], retired: Collection[str]) -> None:

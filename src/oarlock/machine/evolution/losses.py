@@ -1,0 +1,305 @@
+"""`LossSearch`: finds what was stored, but is missing from the value that a class has loaded.
+
+The search compares the stored data with the encoding of the loaded value, and skips all that is equal. So it
+need not know which edit, validator or option has caused a difference. The loaded objects tell it what data
+cannot: which class a union has chosen, and whether a list stands for a set.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable, Generator, Iterable
+from contextlib import suppress
+from itertools import chain, repeat
+from typing import Any, NamedTuple
+
+from oarlock.machine.evolution.places import Converter, Place
+from oarlock.machine.evolution.spelling import NUMBERS, TIMES, number_in, sketch, spells
+from oarlock.machine.values.atoms import ATOMS
+from oarlock.machine.values.pydantic_models import fields_of
+from oarlock.machine.values.tags import SEQUENCES, TAG
+from oarlock.machine.values.type_tree import Tree
+
+ABSENT: Any = object()
+"""Stands for an encoding that a value does not have, or for an object that only a serializer knows."""
+_PADDED_NUMBER = re.compile(r"\+|-?0\d")
+"""The start of a text such as a postal code or a telephone number, which a number would not keep."""
+
+
+class Cause(enum.Enum):
+    UNKNOWN = "the record has no such field"
+    CHANGED = "the value is another one, or lacks items"
+    ROUNDED = "a float cannot hold the number"
+    REINTERPRETED = "a number has become a time, or a padded text a number"
+    TRIMMED = 'a text has become a number that is printed differently, as "3.10" is'
+    REORDERED = "the items of a sequence have moved"
+    EXTENDED = "a container has further items"
+
+
+DESTRUCTIVE = (Cause.CHANGED, Cause.ROUNDED, Cause.REINTERPRETED)
+"""The causes that certainly destroy a value for which the class has a field."""
+
+
+class Loss(NamedTuple):
+    """A stored value that has not been loaded as it is."""
+
+    cause: Cause
+    place: Place
+    stored: Any
+    loaded: type = object
+    """The class of what the value has become."""
+
+    @property
+    def problem(self) -> str:
+        """Says what the type does to the value, or is "" if the cause may be a validator."""
+        if self.cause is Cause.ROUNDED:
+            return f"the number {self.stored!s:.50} would be rounded"
+        if self.cause in (Cause.REINTERPRETED, Cause.TRIMMED):
+            return (
+                f"a stored {type(self.stored).__name__} would get another meaning as {self.loaded.__name__}, "
+                'unless a validator with mode="before" converts it'
+            )
+        return ""
+
+
+class Versions(NamedTuple):
+    """One value, before and after it was loaded."""
+
+    place: Place
+    stored: Any
+    again: Any
+    """The plain data of the loaded value."""
+    loaded: Any
+
+
+_Steps = Generator[Versions, list[Loss], list[Loss]]
+"""Yields the values inside one, is sent their losses, and returns those of the whole."""
+
+
+class LossSearch:
+    """Compares stored values with loaded ones.
+
+    Args:
+        is_readable: Says whether the type of a place accepts plain data without the help of a validator.
+    """
+
+    def __init__(self, is_readable: Callable[[Place, Any], bool]) -> None:
+        self._is_readable = is_readable
+
+    def losses(self, whole: Versions) -> list[Loss]:
+        # A recursion could fail for a value that its writer could still store.
+        stack = [self._compare(whole)]
+        found: Any = None
+        while stack:
+            try:
+                stack.append(self._compare(stack[-1].send(found)))
+                found = None
+            except StopIteration as end:
+                stack.pop()
+                found = end.value
+        return list(found)
+
+    def _compare(self, value: Versions) -> _Steps:
+        place, stored, again, loaded = value
+        if _is_equal(stored, again):
+            return []
+        if (record := place.record_of(loaded)) is not None:
+            return (yield from self._record(value, record))
+        form = loaded if again is ABSENT else again
+        if isinstance(stored, dict) and isinstance(form, dict):
+            return (yield from self._dictionary(value))
+        if isinstance(stored, list | tuple) and isinstance(form, SEQUENCES):
+            return (yield from self._collection(value))
+        return self._scalar(value)
+
+    def _changed(self, value: Versions, cause: Cause = Cause.CHANGED) -> list[Loss]:
+        """Report a value, unless the application converts it from a type that the field no longer has."""
+        place, stored, again, loaded = value
+        if place.converter is Converter.RAN and cause is not Cause.ROUNDED:
+            has_other_form = again not in (None, ABSENT) and type(again) is not type(stored)
+            if has_other_form or cause is not Cause.CHANGED or not self._is_readable(place, stored):
+                return []
+        return [Loss(cause, place, stored, type(loaded))]
+
+    def _scalar(self, value: Versions) -> list[Loss]:
+        place, stored, again, loaded = value
+        # Without its converter, a value may seem to be what it is not, like cents or an encrypted text.
+        is_bypassed = place.converter is Converter.BYPASSED and again is not ABSENT
+        if is_bypassed and (type(stored) is not type(again) or not spells(again, loaded)):
+            return self._changed(value)
+        if spells(stored, again if loaded is ABSENT else loaded):
+            return []
+        return self._changed(value, _cause_of(stored, loaded))
+
+    def _record(self, value: Versions, record: Tree) -> _Steps:
+        place, stored, again, loaded = value
+        if again is ABSENT and record.is_model:
+            with suppress(Exception):  # A serializer can raise anything. The objects are compared instead.
+                again = fields_of(loaded)
+        if (before := by_key(record, stored)) is None:  # Only the class's own code knows this form.
+            return (yield Versions(place.field(record, ""), stored, again, ABSENT))
+        after, found = by_key(record, again) or {}, []
+        differing = [key for key, each in before.items() if not _is_equal(each, after.get(key, ABSENT))]
+        own = _fields_in(record, loaded) if differing else {}
+        for key in differing:
+            inner = place.field(record, key)
+            if key in after or key in own:
+                found += yield Versions(inner, before[key], after.get(key, ABSENT), own.get(key, ABSENT))
+            elif key in record.fields:
+                found.append(Loss(Cause.CHANGED, inner, before[key]))
+            elif inner.converter is not Converter.RAN or not _has_moved(key, before, after, loaded):
+                found.append(Loss(Cause.UNKNOWN, inner, before[key]))
+        return found
+
+    def _dictionary(self, value: Versions) -> _Steps:
+        place, stored, again, loaded = value
+        again = dict.fromkeys(loaded, ABSENT) if again is ABSENT else again
+        gone = [key for key in stored if key not in again and key != TAG]
+        new = [key for key in again if key not in stored]
+        if len(gone) > len(new):
+            return self._changed(value)
+        found = [Loss(Cause.EXTENDED, place, stored)] * (len(gone) < len(new))
+        # A key that is spelled differently, or that is a record, is recognized by its position.
+        heirs, (of_keys, of_values) = dict(zip(gone, new, strict=False)), place.pair()
+        own = _pairs_by_plain_key(again, loaded)
+        for key, each in stored.items():
+            if (heir := heirs.get(key, key)) not in again:
+                continue
+            if key in heirs:
+                found += yield Versions(of_keys, key, ABSENT if again[heir] is ABSENT else heir, own[heir][0])
+            if not _is_equal(each, again[heir]):
+                found += yield Versions(of_values, each, again[heir], own[heir][1])
+        return found
+
+    def _collection(self, value: Versions) -> _Steps:
+        place, stored, again, loaded = value
+        again = [ABSENT] * len(loaded) if again is ABSENT else again
+        has_objects = isinstance(loaded, SEQUENCES) and len(loaded) == len(again)
+        is_ordered = has_objects and not isinstance(loaded, set | frozenset)
+        if not is_ordered and _is_shuffled(stored, again):
+            return []
+        items = list(zip(again, loaded if has_objects else repeat(ABSENT), strict=False))
+        if not is_ordered:
+            return (yield from self._in_any_order(value, items))
+        if len(stored) != len(items):
+            return (yield from self._among_others(value, items))
+        found = []
+        for position, (each, item) in enumerate(zip(stored, items, strict=True)):
+            if not _is_equal(each, item[0]):
+                found += yield Versions(place.item(position), each, *item)
+        return [Loss(Cause.REORDERED, place, stored)] if found and _is_shuffled(stored, again) else found
+
+    def _among_others(self, value: Versions, items: list[tuple[Any, Any]]) -> _Steps:
+        """Find the stored items, in their order, in a sequence of another length."""
+        found, left = [Loss(Cause.EXTENDED, value.place, value.stored)], enumerate(items)
+        for each in value.stored:
+            for position, item in left:
+                if not is_destructive(inner := (yield Versions(value.place.item(position), each, *item))):
+                    found += inner
+                    break
+            else:
+                return self._changed(value)
+        return found
+
+    def _in_any_order(self, value: Versions, items: list[tuple[Any, Any]]) -> _Steps:
+        """Find each stored item in a set. The items that resemble it come first, so that this is linear."""
+        before, after = [*map(sketch, value.stored)], [sketch(again) for again, _ in items]
+        common = set(chain.from_iterable(before)).intersection(chain.from_iterable(after))
+        alike = defaultdict[Any, dict[int, None]](dict)
+        for position, each in enumerate(after):
+            alike[each & common][position] = None
+        found = [Loss(Cause.EXTENDED, value.place, value.stored)] * (len(before) < len(after))
+        # An item that omits its defaults would also match the counterpart of one that does not.
+        for stored, marks in sorted(zip(value.stored, before, strict=True), key=lambda pair: -len(pair[1])):
+            for position in chain(alike.get(marks & common, ()), chain.from_iterable(alike.values())):
+                if not is_destructive(
+                    inner := (yield Versions(value.place.item(0), stored, *items[position]))
+                ):
+                    break
+            else:
+                return self._changed(value)
+            found += inner
+            # Items that only differ in a retired field become one.
+            if not (len(after) < len(before) and any(each.cause is Cause.UNKNOWN for each in inner)):
+                del alike[group := after[position] & common][position]
+                if not alike[group]:
+                    del alike[group]
+        return found
+
+
+def is_destructive(losses: Iterable[Loss]) -> bool:
+    return any(each.cause in DESTRUCTIVE for each in losses)
+
+
+def by_key(tree: Tree, plain: Any) -> dict[Any, Any] | None:
+    """Return the fields in a record's plain data by their current keys, or None if it has another form."""
+    record, is_tagged = tree.record, isinstance(plain, dict) and TAG in plain
+    if tree.is_model and tree.cls.__pydantic_root_model__ and not is_tagged:
+        return {"root": plain}
+    if isinstance(plain, dict):
+        if not (is_tagged or record.current_keys):
+            return plain
+        names = {stored: key for stored, key in record.current_keys.items() if key not in plain}
+        return {names.get(key, key): each for key, each in plain.items() if key != TAG}
+    if isinstance(plain, list | tuple) and record.by_position:
+        keys = [*(record.own_tag or ())[:1], *tree.fields]
+        return dict(zip([*keys, *(f"#{n}" for n in range(len(keys), len(plain)))], plain, strict=False))
+    return None
+
+
+def _fields_in(tree: Tree, loaded: Any) -> dict[Any, Any]:
+    if tree.is_model:  # Reading a deprecated field as an attribute would warn.
+        return {key: each for key, each in vars(loaded).items() if key in tree.fields} | (
+            loaded.__pydantic_extra__ or {}
+        )
+    return tree.record.read(loaded) | dict(filter(None, [tree.record.own_tag]))
+
+
+def _pairs_by_plain_key(again: dict[Any, Any], loaded: Any) -> dict[Any, tuple[Any, Any]]:
+    if not isinstance(loaded, dict) or len(loaded) != len(again):
+        return dict.fromkeys(again, (ABSENT, ABSENT))
+    if again.keys() == loaded.keys():  # The encoding of an `OrderedDict` may have another order.
+        return dict(zip(loaded, loaded.items(), strict=True))
+    return dict(zip(again, loaded.items(), strict=True))
+
+
+def _has_moved(key: str, before: dict[Any, Any], after: dict[Any, Any], loaded: Any) -> bool:
+    """Whether a validator has put the value of an unknown field into a field that is not stored."""
+    given = getattr(loaded, "__pydantic_fields_set__", after)
+    wanted = {each for _, each in sketch(before[key])}
+    heirs = (after[name] for name in after if name not in before and name in given)
+    return any(wanted <= {each for _, each in sketch(heir)} for heir in heirs)
+
+
+def _is_equal(stored: Any, again: Any) -> bool:
+    try:
+        return bool(stored == again)
+    except RecursionError:  # The search compares the values inside them.
+        return False
+
+
+def _is_shuffled(stored: Any, again: Any) -> bool:
+    if len(stored) != len(again):
+        return False
+    if ATOMS.issuperset(map(type, chain(stored, again))) and len(distinct := set(stored)) == len(stored):
+        return distinct == set(again)
+    try:
+        return Counter(map(repr, stored)) == Counter(map(repr, again))
+    except RecursionError:
+        return False
+
+
+def _cause_of(stored: Any, loaded: Any) -> Cause:
+    """Tell the conversions of a scalar that a type makes by itself from all other changes."""
+    if (number := number_in(stored)) is None:
+        return Cause.CHANGED
+    if isinstance(loaded, TIMES):
+        return Cause.REINTERPRETED
+    if type(stored) is str and type(loaded) in NUMBERS and number == number_in(loaded):
+        if _PADDED_NUMBER.match(stored):
+            return Cause.REINTERPRETED
+        # A `Decimal` keeps its trailing zeros, unless a validator changes them.
+        return Cause.TRIMMED if type(loaded) in (int, float) or str(number) == str(loaded) else Cause.CHANGED
+    return Cause.ROUNDED if type(loaded) is float and float(number) == loaded else Cause.CHANGED
