@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import datetime as dt
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import pydantic
 import pytest
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, SecretStr, computed_field
 
 from oarlock import StateMachine, UsageError, command, query
 from oarlock.machine import CaptureFailed, Command, MachineAdapter, encode_call, run_query
+from oarlock.machine.values.gate import Boundary, Gate, Rejected
+from oarlock.machine.values.results import Results
 
 
 class Price(BaseModel):
@@ -159,3 +163,41 @@ def test_a_snapshot_that_would_lose_a_secret_is_refused() -> None:
     for _ in range(2):
         with pytest.raises(CaptureFailed, match="password of Account would change"):
             adapter.capture()
+
+
+class Unreadable:
+    """Like the state that SQLAlchemy keeps in an instance, it fails when its slots are read."""
+
+    __slots__ = ("ref",)
+
+    def __getattr__(self, name: str) -> Any:
+        raise TypeError("cannot create weak reference")
+
+
+class TableRow(pydantic.BaseModel):
+    """Like a SQLModel table, it does not validate, and has an attribute that is no field."""
+
+    price: Decimal | None
+
+    def __init__(self, **fields: Any) -> None:
+        super().__init__(price=None)
+        vars(self).update(fields, _state=Unreadable())
+
+
+def test_a_result_that_cannot_be_compared_as_a_whole_is_compared_by_its_fields() -> None:
+    results = Results(list[TableRow], "rows")
+    for send in results.copy, lambda rows: results.decode(results.encode_for(1, rows)):
+        assert send([TableRow(price=None)])[0].price is None
+        with pytest.raises(UsageError, match="Decimal would become str: copy its fields"):
+            send([TableRow(price=Decimal(1))])
+    with pytest.raises(Rejected, match="cannot be compared with its copy"):
+        Gate(TableRow, Boundary.ARGUMENT, "row").pass_(TableRow(price=None))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [(pydantic.EmailStr, "a@b.example"), (pydantic.AwareDatetime, datetime(2030, 1, 1, tzinfo=UTC))],
+)
+def test_a_type_that_needs_a_model_is_refused_with_the_annotation_to_use(annotation: Any, value: Any) -> None:
+    with pytest.raises(Rejected, match=f"into a model, or annotate it as {type(value).__name__}$"):
+        Gate(annotation, Boundary.ARGUMENT, "value").pass_(value)

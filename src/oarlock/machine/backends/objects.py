@@ -13,7 +13,7 @@ from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.evolution.compatibility import Types
+from oarlock.machine.evolution.compatibility import Types, is_listed
 from oarlock.machine.evolution.former_names import DECLARATION, check_former_names, former_names
 from oarlock.machine.levels import Since
 from oarlock.machine.parts import by_prefix, replaced_attributes
@@ -88,6 +88,8 @@ class ObjectBackend(Backend):
                     "been loaded: if that matters, remove the `min` instead, or use a list"
                 )
         self.surprises |= _replaced_batteries(machine)
+        if methods is not None:
+            self.surprises |= _retired_but_present(methods, 1)
         self.has_anchors = self._methods is not None and self._methods.has_anchors()
         self._originals = Originals(machine, self.surprises)
         with suppress(Exception):  # see `_live_sums`
@@ -236,6 +238,7 @@ class ObjectBackend(Backend):
                 f"the attribute {name} has a new initial value, but keeps the stored one: if it is a "
                 f"setting, {declare_cache(type(self.machine), name)}"
             )
+        self.surprises |= _retired_but_present(self.loader.methods, prepared.version)
         stale = self.loader.restore(prepared, used=used or self._queried)
         self._has_loaded |= bool(applied_index)
         if (derived := self.loader.methods.derived) is None:
@@ -277,6 +280,24 @@ def _check_renames(machine: StateMachine) -> None:
             check_former_names(type(each), {*all_attributes(each), *annotated_names(type(each))})
         except TypeError as error:
             raise UsageError(str(error)) from None
+
+
+def _retired_but_present(methods: SnapshotMethods, version: int) -> dict[str, str]:
+    """Return a warning for each entry of `retired` that applies at a version, and names an existing field."""
+    cls = type(methods.machine)
+    entries = [
+        each for each in methods.declared.retired_at(version) if not callable(getattr(cls, each, None))
+    ]
+    return {
+        f"retired {entry}": (
+            f'`retired` has the entry "{entry}", but {label}.{name} exists, and would lose its values if it '
+            "were ever renamed or removed: delete the entry once every member has written a snapshot, or let "
+            "it name only the class whose field is gone"
+        )
+        for label, name in (sorted(methods.labelled_fields()) if entries else ())
+        for entry in entries
+        if is_listed([entry], label, name)
+    }
 
 
 def _replaced_batteries(machine: StateMachine) -> dict[str, str]:

@@ -159,7 +159,12 @@ def mismatches(
 
 
 def _mismatches(
-    plain: Any, reader: Types, writer: Types, start: tuple[Node, Node] | None = None
+    plain: Any,
+    reader: Types,
+    writer: Types,
+    start: tuple[Node, Node] | None = None,
+    *,
+    is_guess: bool = False,
 ) -> Iterator[Mismatch]:
     left = [(plain, *(start or (reader[0], writer[0] if writer else ANY)))]
     while left:
@@ -174,13 +179,21 @@ def _mismatches(
         if start and ours.kind == "union":
             owners = [reader[each] for each in ours.inner if _may_have_written(reader[each], value, reader)]
             if len(owners) > 1:
-                continue  # Only Pydantic knows which it takes, and a wrong guess would refuse a good value.
+                # Guesses inside a guess would take exponential time.
+                yield from () if is_guess else _dropped_by_all(value, owners, theirs, reader, writer)
+                continue
             ours = owners[0] if owners else ours
-        yield from _check_value(value, ours, theirs, reader, writer, left)
+        yield from _check_value(value, ours, theirs, reader, writer, left, is_guess)
 
 
 def _check_value(
-    value: Any, ours: Node, theirs: Node, reader: Types, writer: Types, left: list[tuple[Any, Node, Node]]
+    value: Any,
+    ours: Node,
+    theirs: Node,
+    reader: Types,
+    writer: Types,
+    left: list[tuple[Any, Node, Node]],
+    is_guess: bool,
 ) -> Iterator[Mismatch]:
     """Check one value, and add the values inside it to `left`."""
     meant, node = alternative(value, theirs, writer) or ANY, alternative(value, ours, reader)
@@ -206,15 +219,31 @@ def _check_value(
         items = [each for pair in value.items() for each in pair] if node.kind == "map" else value
         left += _item_values(items, _inner(node, reader), _inner(meant, writer))
     else:
-        yield from _check_inside(value, node, meant, reader, writer)
+        yield from _check_inside(value, node, meant, reader, writer, is_guess)
 
 
-def _check_inside(value: Any, node: Node, meant: Node, reader: Types, writer: Types) -> Iterator[Mismatch]:
+def _check_inside(
+    value: Any, node: Node, meant: Node, reader: Types, writer: Types, is_guess: bool
+) -> Iterator[Mismatch]:
     """Yield the unknown fields in a value that Pydantic decodes, which has its own rules for all else."""
     if node.inside:
         start = reader[node.inside], writer[meant.inside] if 0 < meant.inside < len(writer) else meant
-        found = _mismatches(value, reader, writer, start)
+        found = _mismatches(value, reader, writer, start, is_guess=is_guess)
         yield from (each for each in found if each.problem is Problem.DROPPED)
+
+
+def _dropped_by_all(
+    value: Any, owners: list[Node], theirs: Node, reader: Types, writer: Types
+) -> list[Mismatch]:
+    """Return the mismatches of a union's best alternative, if it drops a field whichever Pydantic takes."""
+    outcomes = []
+    for start in product(owners, _inner(theirs, writer) if theirs.kind == "union" else [theirs]):
+        outcomes.append(found := [*_mismatches(value, reader, writer, start, is_guess=True)])
+        if all(each.problem is not Problem.DROPPED for each in found):
+            return []
+    return min(
+        outcomes, key=lambda found: (any(each.problem is Problem.REJECTED for each in found), len(found))
+    )
 
 
 def _may_have_written(node: Node, value: Any, types: Types) -> bool:

@@ -62,11 +62,12 @@ class Findings(NamedTuple):
         """Return the details as `with_details` needs them. Raises `Untranslatable`."""
         return placed(stored.details, self.value, stored.encoded, is_exact=self.is_exact)
 
-    def warn(self, owner: object) -> None:
+    def warn(self, owner: object, advice: str = "") -> None:
         """Log that validators were overruled, unless the owner has warned before."""
         if self.kept is not None:
             warn_once(
-                owner, f"{self.kept.place} keeps its stored value, although its class would now change it"
+                owner,
+                f"{self.kept.place} keeps its stored value, although its class would now change it{advice}",
             )
 
     @property
@@ -106,9 +107,7 @@ def unretired(losses: list[Loss], retired: Collection[str]) -> list[Loss]:
 def refusal_of(loss: Loss) -> Untranslatable:
     """Return the error for a stored value that cannot be kept."""
     where = f" of {loss.place}" if str(loss.place) else ""
-    cause = (
-        loss.problem or f"its type ({loss.loaded.__name__}), a validator or `__post_init__` does not keep it"
-    )
+    cause = loss.problem or "its type, a validator or `__post_init__` does not keep it"
     return Untranslatable(
         f"this code would change the stored value{where}: {cause}. Convert the stored values with the "
         "previous class, before you make this edit"

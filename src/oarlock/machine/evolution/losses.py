@@ -118,7 +118,9 @@ class LossSearch:
         """Report a value, unless the application converts it from a type that the field no longer has."""
         place, stored, again, loaded = value
         if place.converter is Converter.RAN and cause is not Cause.ROUNDED:
-            has_other_form = again not in (None, ABSENT) and type(again) is not type(stored)
+            has_other_form = (
+                stored is not None and again not in (None, ABSENT) and type(again) is not type(stored)
+            )
             if has_other_form or cause is not Cause.CHANGED or not self._is_readable(place, stored):
                 return []
         return [Loss(cause, place, stored, type(loaded))]

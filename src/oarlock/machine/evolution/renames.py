@@ -259,7 +259,19 @@ def alternative_of(choice: Tree, value: Any) -> Tree | None:
     containers, records = _stored_like(choice, value)
     # Only Pydantic has unions of a record and a container without tags, and it prefers an exact fit.
     fitting = [each for each in records if not containers or not any(_misfit(each, value))]
-    return min(fitting, key=lambda each: _misfit(each, value), default=next(iter(containers), None))
+    return min(fitting, key=lambda each: _misfit(each, value), default=_likeliest(containers, value))
+
+
+def _likeliest(containers: list[Tree], value: Any) -> Tree | None:
+    """Return the container whose records most resemble the first item of a value."""
+    first = next(iter(value.values() if isinstance(value, dict) else value), None)
+    if (
+        type(first) is dict
+        and containers
+        and all(each.inner and each.inner[-1].kind is Kind.RECORD for each in containers)
+    ):
+        return min(containers, key=lambda each: _misfit(each.inner[-1], first))
+    return next(iter(containers), None)
 
 
 def is_ambiguous(choice: Tree, value: Any) -> bool:

@@ -293,6 +293,20 @@ class Schema:
         return f"{{{','.join(shapes)}}}"
 
 
+def defaults_of(record: Tree) -> Defaults:
+    """Return the defaults of one class, also of one that a `Schema` does not describe."""
+    fields = (
+        _model_fields(record.cls)
+        if record.is_model
+        else [
+            types.Field(each.name, each.key, types.AnyType(), each.required, each.default, each.factory)
+            for each in record.record.fields
+        ]
+    )
+    stored = record.record.stored_keys
+    return {stored.get(each.encode_name, each.encode_name): _default_checksums(each) for each in fields}
+
+
 def _node(info: Any) -> Node:
     label = getattr(getattr(info, "cls", None), "__name__", "")
     if isinstance(info, types.EnumType):

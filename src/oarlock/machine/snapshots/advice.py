@@ -8,13 +8,18 @@ from typing import Any
 from oarlock.machine.snapshots.contents import all_attributes
 from oarlock.machine.versions import declared_by
 
+NEEDS_UPGRADE = (
+    "Storing it needs the features of Oarlock 0.7: unless the cluster enables them by itself, call "
+    "`upgrade()` or run `oarlock replica upgrade`, once all members run that release"
+)
+"""A member that finds this text in a failure, which may come from a forked child, raises the level."""
 _OPEN_TYPES = (type(None), list, dict, set, frozenset, tuple, deque)
 
 
 def declare_cache(cls: type, *names: str) -> str:
     """Say how to make some names caches. The list includes the caches that the class already has."""
     listed = ", ".join(f'"{each}"' for each in sorted({*declared_by(cls).caches, *names}))
-    return f"declare caches=[{listed}] in the class statement of {cls.__name__}"
+    return f"declare caches=[{listed}] in the class statement of {cls.__name__} (a cache is not stored)"
 
 
 def annotate(cls: type, name: str, value: Any) -> str:

@@ -16,7 +16,7 @@ from oarlock.machine.snapshots.incremental import is_incremental
 from oarlock.machine.snapshots.initial import machines_in
 from oarlock.machine.snapshots.methods import LosesZones, SnapshotMethods
 from oarlock.machine.snapshots.reader import StateReader
-from oarlock.machine.snapshots.slice_check import NeedsDetails, SliceCheck
+from oarlock.machine.snapshots.slice_check import NeedsDetails, SliceCheck, StillDiffers
 from oarlock.machine.snapshots.sliced_state import SlicedState
 from oarlock.machine.snapshots.slicer import Slicer
 from oarlock.machine.snapshots.state_capture import Inspection, ignore_drop
@@ -104,7 +104,7 @@ def _for_snapshot(
             methods.codec.decode(encoded)  # Oarlock 0.3 could not load a value that a validator rejects.
         return reader.decode_state(encoded, inspection.drop or ignore_drop)
 
-    def attempt(with_details: bool) -> Stepwise[_Sliced]:
+    def attempt(with_details: bool, decode: Callable[[bytes], Any] = decode) -> Stepwise[_Sliced]:
         check = SliceCheck(
             methods,
             ExactSlices(methods, zones),
@@ -113,6 +113,7 @@ def _for_snapshot(
             may_have_details=inspection.detailed,
             with_details=with_details,
             tags=tags,
+            classes=inspection.classes,
         )
         sliced, details = yield from Slicer(encode, check, slice_values).attributes(methods.codec.tree, state)
         check.restore(sliced.size())
@@ -122,4 +123,9 @@ def _for_snapshot(
         return (yield from attempt(False))
     except NeedsDetails:
         pass  # The traceback holds the slices of the first attempt until this block ends.
-    return (yield from attempt(True))
+    try:
+        return (yield from attempt(True))
+    except StillDiffers:
+        if not (inspection.exact and methods.codec.has_code):
+            raise
+    return (yield from attempt(True, reader.decode_kept))

@@ -13,13 +13,15 @@ from zlib import crc32
 
 import msgspec
 
+from oarlock.caching import cached_property
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, UsageError
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.evolution.compatibility import Types, checksum
 from oarlock.machine.evolution.renames import has_renamed_keys, rename_to_stored_keys
-from oarlock.machine.evolution.schema import Defaults, Schema
+from oarlock.machine.evolution.schema import Defaults, Schema, defaults_of
 from oarlock.machine.evolution.state_names import names_in
 from oarlock.machine.parts import Parts, is_annotated, parts_of
+from oarlock.machine.snapshots.advice import NEEDS_UPGRADE
 from oarlock.machine.snapshots.derived import DerivedPair, OwnPair
 from oarlock.machine.snapshots.format import (
     ANY_VALUE,
@@ -33,6 +35,7 @@ from oarlock.machine.snapshots.state_capture import (
 from oarlock.machine.snapshots.state_sums import columns_of
 from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.values.codec import Codec
+from oarlock.machine.values.details import details_of, with_details
 from oarlock.machine.values.gate import ENCODE_ERRORS, with_text_dates
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.graph import (
@@ -46,7 +49,8 @@ from oarlock.machine.values.round_trip import (
     may_lose_zones,
     with_zones,
 )
-from oarlock.machine.values.type_tree import tree_of
+from oarlock.machine.values.scalar_classes import Scalars
+from oarlock.machine.values.type_tree import with_subclasses
 from oarlock.machine.versions import VersionDeclaration, declared_by
 
 VALUES_MAX = 20_000_000
@@ -105,6 +109,8 @@ class SnapshotMethods:
         self._compare = comparison_for(type_) if has_annotated_dates(type_) else None
         self.checked: set[type] = set()
         """The model classes already checked for the current snapshot."""
+        self.stores_members = True
+        """Whether the current snapshot can restore an enum member in the place of its value."""
         self._encode = msgspec.msgpack.Encoder(enc_hook=self._fields_of).encode
         parts = parts_of(machine) if isinstance(machine, Parts) and derived is None else {}
         self.parts = {
@@ -167,6 +173,25 @@ class SnapshotMethods:
         if self.is_derived:
             return not all(map(is_incremental, machines_in(self.machine)[:-1]))
         return not self.incremental
+
+    @cached_property
+    def undescribed_defaults(self) -> Defaults:
+        """The defaults in the classes that `schema` omits, because a validator sees their stored form."""
+        found: dict[str, set[int]] = {}
+        for record in with_subclasses(self.codec.tree):
+            for name, sums in defaults_of(record).items() if record.cls not in self.schema.classes else ():
+                found.setdefault(name, set()).update({*sums} - {*self.schema.defaults.get(name, ())})
+        return {name: sorted(sums) for name, sums in found.items() if sums}
+
+    def labelled_fields(self) -> set[tuple[str, str]]:
+        """Return the stored name of each field, attribute and part, after the name of its class."""
+        found = {(type(self.machine).__name__, name) for name in self.fields}
+        for each in with_subclasses(self.codec.tree):
+            if not each.cls.__module__.startswith("oarlock.batteries."):
+                found.update(
+                    (each.cls.__name__, each.record.stored_keys.get(key, key)) for key in each.fields
+                )
+        return found.union(*(part.labelled_fields() for part in self.parts.values()))
 
     def _leaves(self) -> list[SnapshotMethods]:
         return [each for part in self.parts.values() for each in part._leaves()] if self.parts else [self]
@@ -283,17 +308,17 @@ class SnapshotMethods:
         # Check one instance per class, for speed: the cause is usually a field type such as `SecretStr`.
         if kind not in self.checked:
             self.checked.add(kind)
-            if any(
-                each.is_model and each.cls.model_config.get("use_enum_values")
-                for each in tree_of(kind).records
-            ):
-                return fields  # Only details restore its enum members, so the trial restore judges it.
             try:
                 restored = from_fields(kind, fields)
             except ValueError:  # A validator rejects it, which the trial restore judges.
                 return fields
             if (lost := compare_models(value, restored)) and not _loads_as_stored(value, fields):
-                raise ValueError(lost)
+                if not (self.incremental or self.initial.has_twins) or not _loads_with_members(
+                    value, restored
+                ):
+                    raise ValueError(lost)
+                if not self.stores_members:  # compat-level: 3
+                    raise ValueError(f"{kind.__name__} has an enum member for its value. {NEEDS_UPGRADE}")
         return fields
 
     def _blank_state(self) -> bytes:
@@ -334,6 +359,13 @@ def _loads_as_stored(model: Any, fields: Any) -> bool:
         return bool(Codec(type(model)).rebuild(encode_value(fields)) == model)
     except (Incomplete, *DECODE_ERRORS):
         return False
+
+
+def _loads_with_members(model: Any, restored: Any) -> bool:
+    """Whether a model's copy has the values of enum members, and details make the two equal."""
+    details = details_of(model, restored, classes=Scalars.ALL)
+    has_members = details != details_of(model, restored, classes=Scalars.NUMBERS)
+    return has_members and bool(with_details(restored, details) == model)
 
 
 def _has(machine: StateMachine, name: str) -> bool:

@@ -19,10 +19,15 @@ from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.shells import Path, Shell, at
 from oarlock.machine.values.details import Details, Sharing, details_of, with_details
 from oarlock.machine.values.graph import Comparison, attributes, has_identity, layout
+from oarlock.machine.values.scalar_classes import Scalars
 
 
 class NeedsDetails(Indivisible):
     """A slice differs from its decoded copy, which details may correct."""
+
+
+class StillDiffers(Indivisible):
+    """A slice differs from its decoded copy, in a way that details cannot correct."""
 
 
 class SliceCheck:
@@ -34,6 +39,7 @@ class SliceCheck:
         may_have_details: Whether the feature level has details.
         with_details: Whether to search for details, which is slow.
         tags: Whether the feature level has tags.
+        classes: See `details_of`.
     """
 
     def __init__(
@@ -46,10 +52,11 @@ class SliceCheck:
         may_have_details: bool,
         with_details: bool,
         tags: bool,
+        classes: Scalars,
     ) -> None:
         self._methods, self._decode, self._repeated, self._tags = methods, decode, repeated, tags
         self._may_have_details, self._with_details = may_have_details, with_details
-        self._exact = exact
+        self._exact, self._classes = exact, classes
         self._sharing = Sharing(repeated, {})
         self._shared: dict[int, Any] = {}
         self._copies: dict[int, Any] = {}
@@ -81,7 +88,16 @@ class SliceCheck:
         decoded, details = self._decode(encoded), None
         if self._with_details:
             containers = self._methods.codec.is_extended
-            details = details_of(state, decoded, containers=containers, of_state=True, sharing=self._sharing)
+            details = details_of(
+                state,
+                decoded,
+                containers=containers,
+                of_state=True,
+                classes=self._classes,
+                sharing=self._sharing,
+            )
+            if is_slice and (own := _details_at(details, path)) and own.classes:
+                raise Indivisible  # The slices of a set have no details of their own.
             decoded = with_details(decoded, details, as_0_3=not self._tags, shared=self._shared)
         copy = at(decoded, path)
         if not is_slice:
@@ -119,10 +135,11 @@ class SliceCheck:
     def _compare(self, originals: list[Any], copies: list[Any]) -> None:
         comparison = Comparison(of_state=True)
         differs = bool(comparison.differences(originals, copies)) or self._is_split(comparison)
-        if (differs or comparison.unset_differs) and self._may_have_details and not self._with_details:
+        lacks_details = comparison.unset_differs or (self._classes and comparison.decimals_differ)
+        if (differs or lacks_details) and self._may_have_details and not self._with_details:
             raise NeedsDetails
         if differs:
-            raise Indivisible
+            raise StillDiffers
 
     def _is_split(self, comparison: Comparison) -> bool:
         """Whether an object that has to stay shared has had another copy in an earlier slice."""

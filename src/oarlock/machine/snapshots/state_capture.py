@@ -16,6 +16,7 @@ from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 from oarlock.machine.values.encoded import array_header, map_header
 from oarlock.machine.values.graph import Comparison
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.scalar_classes import Scalars
 
 T = TypeVar("T")
 
@@ -42,15 +43,23 @@ class Inspection:
         strict: Whether an omission fails the capture.
         tags: Whether the snapshot may have tags, and values that their validators reject.
         omits_settings: Whether a derived snapshot leaves out what no command changes.
+        exact: Whether the rule `Since.EXACT_STATES` applies.
     """
 
     def __init__(self, detailed: bool, drop: Drop | None = None, strict: bool = False) -> None:
         self.detailed, self.drop, self.strict = detailed, drop, strict
-        self.tags = self.omits_settings = False
+        self.tags = self.omits_settings = self.exact = False
         self.items = Comparison(of_state=True)
         self.details: dict[str, list[msgspec.Raw]] = {}
         self.omissions: list[str] = []
         self.verified, self.uncopyable = True, False
+
+    @property
+    def classes(self) -> Scalars:
+        if self.exact:
+            return Scalars.ALL
+        # compat-level: 3, at which checksums have to be those of Oarlock 0.6
+        return Scalars.NUMBERS if self.tags and self.drop is not None else Scalars.NONE
 
 
 class CapturedPart(typing.NamedTuple):

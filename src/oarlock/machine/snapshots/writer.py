@@ -9,8 +9,9 @@ steps: see `oarlock.machine.snapshots.large_states`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
+from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 from zlib import crc32
@@ -65,6 +66,7 @@ from oarlock.machine.values.graph import (
     layout,
 )
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.scalar_classes import Scalars
 from oarlock.machine.values.unordered_checksum import in_order, unordered
 
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
@@ -87,6 +89,21 @@ class _Batch(NamedTuple):
     encoded: bytes
     decoded: list[Any]
     proof: Proof | None
+    header: bytes
+    """Makes a whole state of the encoded items."""
+
+
+class _Restored(NamedTuple):
+    """The outcome of a trial restore."""
+
+    twin: Any
+    found: list[Difference]
+    comparison: Comparison
+    details: msgspec.Raw | None
+
+    @property
+    def distance(self) -> tuple[int, bool]:
+        return len(self.found), self.comparison.decimals_differ
 
 
 class StateWriter:
@@ -155,6 +172,7 @@ class StateWriter:
             level >= Since.DETAILS, self.methods.dropping(version, {}), whole or self.methods.is_derived
         )
         inspection.tags, inspection.omits_settings = level >= Since.TAGS, level >= Since.SETTINGS
+        inspection.exact = level >= Since.EXACT_STATES
         state = yield from self._pieces(inspection, self.slicing)
         settings = self._omitted_settings(state[0]) if inspection.omits_settings else {}
         end = [settings, decimal] if settings or decimal else []
@@ -173,6 +191,7 @@ class StateWriter:
         """Capture the state for checksums, and to find omissions. Raises `CaptureFailed`."""
         inspection = Inspection(level >= Since.DETAILS or self.methods.is_derived)
         inspection.tags, inspection.omits_settings = level >= Since.TAGS, level >= Since.SETTINGS
+        inspection.exact = level >= Since.EXACT_STATES
         return StateCapture((yield from self._pieces(inspection, self.slicing)), inspection)
 
     def encoded_state(self) -> bytes:
@@ -184,6 +203,7 @@ class StateWriter:
 
     def _pieces(self, inspection: Inspection, slicing: Slicing | None) -> Stepwise[list[Piece]]:
         self.methods.checked.clear()
+        self.methods.stores_members = inspection.exact
         if self.methods.incremental:
             own, blank = (
                 verification.own_state(each) for each in (self.methods.machine, self.methods.initial.copy)
@@ -246,7 +266,7 @@ class StateWriter:
             if for_snapshot or len(encoded) <= WALKED_BYTES_MAX:
                 twin, found = self._read_back(state, encoded, inspection)
             if found and for_snapshot and not self.methods.is_derived:
-                self._refuse(verification.distortion(state, self.methods.pair.snapshot(twin), found))
+                self._refuse(verification.distortion(state, self.methods.pair.snapshot(twin), found), found)
         except CaptureFailed:
             raise
         except Exception as error:
@@ -282,37 +302,77 @@ class StateWriter:
         if not inspection.tags and self.methods.codec.tree.has_code:
             self.methods.codec.decode(encoded)  # Oarlock 0.3 could not load a value that a validator rejects.
         detailed = inspection.detailed and (self._needs_details or inspection.drop is None)
+        best = self._try(state, encoded, inspection, detailed=detailed)
+        if (best.found or best.comparison.unset_differs) and inspection.detailed and not detailed:
+            self._needs_details = True  # finding them is slow, and most states have none
+            best = self._try(state, encoded, inspection, detailed=True)
+        if inspection.tags and any(best.distance):
+            with suppress(Exception):  # What the first attempt has found is reported.
+                best = self._improved(
+                    best, partial(self._try, state, encoded, inspection, detailed=True), inspection
+                )
+        if best.details is not None:
+            inspection.details[self.methods.path] = [best.details]
+        return best.twin, best.found
+
+    def _improved(
+        self, first: _Restored, attempt: Callable[..., _Restored], inspection: Inspection
+    ) -> _Restored:
+        """Try the classes of scalars, and overruled validators. A class's own `restore` may not want them."""
+        if first.found:
+            second = attempt(classes=Scalars.ALL, keeps=True)
+            if inspection.exact:
+                return second if second.distance < first.distance else first
+            if not second.found:  # compat-level: 3
+                return first._replace(found=_needing_upgrade(first.found))
+        if not (first.comparison.decimals_differ and inspection.classes):
+            return first
+        second = attempt(classes=inspection.classes)
+        return second if second.distance < first.distance else first
+
+    def _try(
+        self,
+        state: Any,
+        encoded: bytes,
+        inspection: Inspection,
+        *,
+        detailed: bool,
+        classes: Scalars = Scalars.NONE,
+        keeps: bool = False,
+    ) -> _Restored:
+        """Restore a twin in one way: see `details_of` and `StateReader.decode_kept`."""
+        stored: msgspec.Raw | None = None
 
         def decode() -> Any:
-            decoded = self._reader.decode_state(encoded, inspection.drop or ignore_drop)
+            nonlocal stored
+            reader, drop = self._reader, inspection.drop or ignore_drop
+            decoded = reader.decode_kept(encoded) if keeps else reader.decode_state(encoded, drop)
             if not detailed:
                 return decoded
             proof = self._prove(state, inspection)
-            if details := proof.details if proof else self._details_of(state, decoded):
-                inspection.details[self.methods.path] = [msgspec.Raw(encode_value(details))]
-                return with_details(decoded, details, as_0_3=not inspection.tags)
-            return decoded
+            details = proof.details if proof else self._details_of(state, decoded, classes=classes)
+            stored = None if details is None else msgspec.Raw(encode_value(details))
+            return with_details(decoded, details, as_0_3=not inspection.tags)
 
         twin, trial = self.methods.restored_twin(decode, len(encoded))
         if twin is None:
             self._reader.decode_state(encoded, inspection.drop or ignore_drop)  # the only check that is left
             if inspection.strict:
                 raise TypeError("the state machine cannot be copied for a trial restore")
-            return None, []
-        found, unset_differs = self._differences(twin)
+            return _Restored(None, [], Comparison(), None)
+        found, comparison = self._differences(twin)
         if any(StandIn in (each.classes or ()) for each in found):  # `restore` has passed on a connection
             replace_all(twin, trial.connections)
-            found, unset_differs = self._differences(twin)
-        if (found or unset_differs) and inspection.detailed and not detailed:
-            self._needs_details = True  # finding them is slow, and most states have none
-            return self._read_back(state, encoded, inspection)
-        return twin, found
+            found, comparison = self._differences(twin)
+        return _Restored(twin, found, comparison, stored)
 
-    def _details_of(self, value: Any, decoded: Any) -> Details | None:
-        return details_of(value, decoded, containers=self.methods.codec.is_extended, of_state=True)
+    def _details_of(self, value: Any, decoded: Any, *, classes: Scalars) -> Details | None:
+        return details_of(
+            value, decoded, containers=self.methods.codec.is_extended, of_state=True, classes=classes
+        )
 
-    def _differences(self, twin: Any) -> tuple[list[Difference], bool]:
-        """Return how a restored twin differs, and `Comparison.unset_differs`."""
+    def _differences(self, twin: Any) -> tuple[list[Difference], Comparison]:
+        """Return how a restored twin differs, and the comparison that has found it."""
         comparison = Comparison(of_state=True)
         try:
             found = comparison.differences(self.methods.machine, twin, self.methods.path)
@@ -326,21 +386,24 @@ class StateWriter:
             found += self.methods.pair.lost_properties(twin)
         except (Exception, Endless) as error:  # for example, another thread changes an attribute
             found = [Difference(self.methods.path, f"it cannot be compared: {error!r}")]
-        return found, comparison.unset_differs
+        return found, comparison
 
     def _omit(self, found: Iterable[Difference], inspection: Inspection) -> None:
         methods = self.methods
         for each in found:
             path = each.path.removeprefix(methods.path).lstrip(".")
             is_plain = methods.derived is not None and methods.derived.lacks_annotation(path)
-            text = f"{each}. {advice.for_omission(methods.machine, path, needs_annotation=is_plain)}"
+            remedy = advice.for_omission(methods.machine, path, needs_annotation=is_plain)
+            text = f"{each}. {advice.NEEDS_UPGRADE if each.needs_upgrade else remedy}"
             if inspection.strict:
                 problem = f"a snapshot would not restore {methods.name}: {text}"
                 raise CaptureFailed(problem) from ValueError(str(each))
             if text not in inspection.omissions and len(inspection.omissions) < _OMISSIONS_MAX:
                 inspection.omissions.append(text)
 
-    def _refuse(self, distortion: str) -> None:
+    def _refuse(self, distortion: str, found: list[Difference]) -> None:
+        if distortion and found[0].needs_upgrade:
+            raise CaptureFailed(f"{found[0]}. {advice.NEEDS_UPGRADE}") from ValueError(distortion)
         if distortion:
             raise self._unreadable(distortion) from ValueError(distortion)
 
@@ -359,14 +422,14 @@ class StateWriter:
         first = 0
         for batch in self._batches(state, inspection):
             if found := self._check_items(first, batch, inspection):
-                self._refuse(verification.distortion(batch.items, batch.decoded, found))
+                self._refuse(verification.distortion(batch.items, batch.decoded, found), found)
                 self._omit(found, inspection)
             first += len(batch.items)
             yield batch.encoded
 
     def _check_items(self, first: int, batch: _Batch, inspection: Inspection) -> list[Difference]:
         """Give decoded items their details, and return how they still differ."""
-        items, _, decoded, proof = batch
+        items, decoded, proof = batch.items, batch.decoded, batch.proof
         comparison = inspection.items
         comparison.forget(_SHARED_MAX)
         if (
@@ -378,16 +441,39 @@ class StateWriter:
                 self._needs_details = True
                 self._add_details(first, map(proof.details.inner.get, range(len(items))), decoded, inspection)
             return []
+        seen = comparison.seen
         if not (inspection.detailed and self._needs_details):
-            seen = comparison.seen
             found = comparison.differences(items, decoded, self.methods.path)
-            if not (inspection.detailed and (found or comparison.unset_differs)):
+            differs = found or comparison.unset_differs or (inspection.classes and comparison.decimals_differ)
+            if not (inspection.detailed and differs):
                 return found
             self._needs_details = True
             comparison.rewind(seen)
-        # The search takes one item at a time, because items must not share objects.
-        self._add_details(first, map(self._details_of, items, decoded), decoded, inspection)
-        return comparison.differences(items, decoded, self.methods.path)
+        return self._check_with_details(first, batch, inspection)
+
+    def _check_with_details(self, first: int, batch: _Batch, inspection: Inspection) -> list[Difference]:
+        items, decoded, comparison, path = batch.items, batch.decoded, inspection.items, self.methods.path
+        seen, batches = comparison.seen, len(inspection.details.get(path, ()))
+
+        def differences() -> list[Difference]:
+            # The search takes one item at a time, because items must not share objects.
+            details = map(partial(self._details_of, classes=inspection.classes), items, decoded)
+            self._add_details(first, details, decoded, inspection)
+            return comparison.differences(items, decoded, path)
+
+        found = differences()
+        if not (found and inspection.tags and self.methods.codec.has_code):
+            return found
+        kept = msgspec.structs.astuple(self._reader.decode_kept(batch.header + batch.encoded))[-1]
+        if not inspection.exact:  # compat-level: 3
+            kept = [
+                *map(with_details, kept, map(partial(self._details_of, classes=Scalars.ALL), items, kept))
+            ]
+            return found if Comparison(of_state=True).differences(items, kept) else _needing_upgrade(found)
+        comparison.rewind(seen)
+        del inspection.details.get(path, [])[batches:]
+        decoded[:] = kept
+        return differences()
 
     def _prove(self, value: Any, inspection: Inspection) -> Proof | None:
         """Return the proof that this capture stores a state, or a battery's items, exactly, or None."""
@@ -482,12 +568,16 @@ class StateWriter:
                 )[-1]
             except Exception as error:
                 raise self._unreadable(f"{type(error).__name__}: {error}") from error
-            yield _Batch(items, whole[len(header) :], decoded, proof)
+            yield _Batch(items, whole[len(header) :], decoded, proof, header)
             count = min(4 * count, _SLICE_ITEMS_MAX, count * _SLICE_BYTES // len(whole) + 1)
 
     def _defaults(self) -> Defaults:
         found = {name: [each] for name, each in self.methods.fields.items()}
-        for more in (self.methods.schema.defaults, *(part._defaults() for part in self._parts.values())):
+        for more in (
+            self.methods.schema.defaults,
+            self.methods.undescribed_defaults,
+            *(part._defaults() for part in self._parts.values()),
+        ):
             for name, values in more.items():
                 found[name] = [*found.get(name, ()), *values]
         return found
@@ -504,3 +594,7 @@ class StateWriter:
             f"the result of {self._label} cannot be restored as it is: {why}. Correct the value, `restore` "
             "or its annotation"
         )
+
+
+def _needing_upgrade(found: list[Difference]) -> list[Difference]:
+    return [each._replace(needs_upgrade=True) for each in found]

@@ -71,14 +71,17 @@ class Conversions:
     Args:
         is_lossy: Says whether a value that has this untyped annotation may become plain data.
         other_models: Whether a model may become the model that is annotated.
+        only_fields: Whether to ignore the attributes of a record that are no fields.
 
     Attributes:
         noted: The listed conversions that lose something, and so deserve a warning.
         built: Whether a record was built from a dictionary or from another object.
     """
 
-    def __init__(self, is_lossy: Callable[[Tree], bool], *, other_models: bool) -> None:
-        self._is_lossy, self._other_models = is_lossy, other_models
+    def __init__(
+        self, is_lossy: Callable[[Tree], bool], *, other_models: bool, only_fields: bool = False
+    ) -> None:
+        self._is_lossy, self._other_models, self._only_fields = is_lossy, other_models, only_fields
         self.noted: list[Change] = []
         self.built = False
 
@@ -194,6 +197,8 @@ class Conversions:
     def _attributes(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         ours, theirs = attributes(given), attributes(received)
         declared = dict(tree.fields.values())
+        if self._only_fields:
+            ours = {name: each for name, each in ours.items() if name in declared}
         place = place._replace(under_code=place.under_code or tree.record.has_code)
         for name, value in ours.items():
             below = place.below(f".{name}")

@@ -2,13 +2,13 @@
 
 MessagePack has no time zones, shared objects or undeclared attributes, and does not say which fields of a
 model were set. Such details travel beside the encoded value, which earlier releases can thus still read.
-Details never name a class or a function, except for the few in this module's tables.
+Details never name a class or a function, except for the few in fixed tables, and an annotated enum.
 """
 
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from copy import deepcopy
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -22,7 +22,14 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.evolution.former_names import by_former_names, current_name, former_names, is_positional
 from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.graph import LEAF, MAP, OBJECT, SEQUENCE, attributes, has_identity, layout
+from oarlock.machine.values.graph import LEAF, MAP, OBJECT, SEQUENCE, SET, attributes, has_identity, layout
+from oarlock.machine.values.scalar_classes import (
+    Scalars,
+    enums_by_field,
+    lost_class,
+    lost_classes,
+    with_class,
+)
 
 _MAPS: dict[str, Any] = {"Counter": Counter, "OrderedDict": OrderedDict}
 _FACTORIES: dict[str, Any] = {
@@ -58,6 +65,10 @@ class Details(msgspec.Struct, omit_defaults=True):
     """Of a whole result: how it would change, so that the caller must not take it."""
     place: int = 0
     """Of a renamed field in an array: its number, from 1, for a reader that does not know its new name."""
+    cls: str = ""
+    """The class of a scalar in a state, if decoding changes it: see `scalar_classes`."""
+    classes: dict[str, str] | None = None
+    """The same for the items of a set, by their texts."""
 
 
 _NONE = Details()
@@ -79,6 +90,7 @@ def details_of(
     *,
     containers: bool = False,
     of_state: bool = False,
+    classes: Scalars = Scalars.NONE,
     sharing: Sharing | None = None,
 ) -> Details | None:
     """Return what a decoded copy lacks, or None. Differences that details cannot express are ignored.
@@ -87,8 +99,9 @@ def details_of(
         containers: Whether the annotation may have decoded a `deque`, `defaultdict`, `Counter` or
             `OrderedDict` as such. Oarlock 0.3 has no such annotations, and applies no details to these.
         of_state: Whether an immutable record stays shared if its identity matters: see `Comparison`.
+        classes: The scalars that get `Details.cls` or `Details.classes`.
     """
-    search = _Search(containers, of_state, sharing)
+    search = _Search(containers, of_state, classes, sharing)
     found = search.visit(value, decoded)
     if not search.shared or sharing is not None:
         return found
@@ -99,8 +112,8 @@ def details_of(
 class _Search:
     """Walks a value and its decoded copy side by side, and collects the details."""
 
-    def __init__(self, containers: bool, of_state: bool, sharing: Sharing | None) -> None:
-        self._containers, self._of_state = containers, of_state
+    def __init__(self, containers: bool, of_state: bool, classes: Scalars, sharing: Sharing | None) -> None:
+        self._containers, self._of_state, self._classes = containers, of_state, classes
         self.shared = {} if sharing is None else sharing.numbers
         self._repeated = None if sharing is None else sharing.repeated
         self.seen: dict[int, Any] = {}
@@ -109,7 +122,7 @@ class _Search:
     def visit(self, value: Any, decoded: Any) -> Details | None:
         kind, mutable, read = layout(cls := type(value))
         if kind is LEAF:
-            return zone_of(value) if cls is datetime is type(decoded) else None
+            return self._leaf(value, decoded)
         number = id(value)
         if number in self._outer or (cls is not type(decoded) and layout(type(decoded)).kind is not kind):
             return None
@@ -121,16 +134,26 @@ class _Search:
             pairs = _own_attributes(found, value, read(value), read(decoded))
         elif kind in (SEQUENCE, MAP) and len(value) == len(decoded):
             pairs = self._own_items(found, value, decoded)
+        elif kind is SET and self._classes:
+            found.classes = lost_classes(value, decoded, self._classes) or None
         if pairs:
             self._outer.add(number)
-            found.inner = {
-                step: each
-                for step, one, other in pairs
-                if type(one) not in ATOMS and (each := self.visit(one, other))
-            } or None
+            found.inner = self._inner(pairs) or None
             self._outer.remove(number)
             add_keys(found, value)
         return None if found == _NONE else found
+
+    def _inner(self, pairs: list[Any]) -> dict[str | int, Details]:
+        inner = {}
+        for step, one, other in pairs:
+            if (type(one) not in ATOMS or type(other) is Decimal) and (each := self.visit(one, other)):
+                inner[step] = each
+        return inner
+
+    def _leaf(self, value: Any, decoded: Any) -> Details | None:
+        if type(value) is type(decoded):
+            return zone_of(value) if type(value) is datetime else None
+        return Details(cls=name) if (name := lost_class(value, decoded, self._classes)) else None
 
     def _is_repeated(self, number: int) -> bool:
         return number in (self.seen if self._repeated is None else self._repeated)
@@ -147,7 +170,8 @@ class _Search:
         if cls is OrderedDict and [*value] != [*decoded] and value.keys() == decoded.keys():
             places = {key: place for place, key in enumerate(decoded)}
             found.order, decoded = [places[key] for key in value], {key: decoded[key] for key in value}
-        if ATOMS.issuperset(map(type, items := _items(value))):
+        items = _items(value)
+        if ATOMS.issuperset(map(type, items + _items(decoded) if self._classes else items)):
             return []
         return list(zip(range(len(items)), items, _items(decoded), strict=True))
 
@@ -193,7 +217,7 @@ def _own_attributes(found: Details, value: Any, ours: dict[str, Any], theirs: di
         other = theirs.get(name, _ABSENT)
         if (type(one) in ATOMS or type(one) in (list, dict)) and one != other and _is_storable(one):
             found.extra = (found.extra or {}) | {name: deepcopy(one)}
-        elif type(one) not in ATOMS:
+        elif type(one) not in ATOMS or type(other) is Decimal:
             pairs.append((name, one, other))
     if found.extra:
         found.extra = by_former_names(type(value), found.extra)
@@ -253,16 +277,17 @@ class _Pass(NamedTuple):
     shared: dict[int, Any]
     trusted: bool
     as_0_3: bool
+    enums: Sequence[Any] = ()
+    """The enums of the innermost field of a model."""
 
 
 def _apply(value: Any, details: Details, how: _Pass) -> Any:
     if details.unset and (given := getattr(value, "__pydantic_fields_set__", None)):
-        given.difference_update(details.unset)
-        for name, former in former_names(type(value)).items():
-            if former in details.unset:
-                given.discard(name)
+        _unset(type(value), given, details.unset)
         if not (details.inner or details.extra or details.shared):
             return value
+    if details.cls or details.classes:
+        value = _with_classes(value, details, how)
     cls = type(value)
     if details.zone and cls is datetime and value.tzinfo:
         return _in_zone(value, *details.zone)
@@ -276,6 +301,21 @@ def _apply(value: Any, details: Details, how: _Pass) -> Any:
     return first if type(first) is type(value) else value
 
 
+def _unset(cls: type, given: set[str], names: list[str]) -> None:
+    given.difference_update(names)
+    for name, former in former_names(cls).items():
+        if former in names:
+            given.discard(name)
+
+
+def _with_classes(value: Any, details: Details, how: _Pass) -> Any:
+    if not how.trusted:
+        return value
+    if details.classes and type(value) in (set, frozenset):
+        return type(value)(with_class(each, details.classes.get(str(each), ""), how.enums) for each in value)
+    return with_class(value, details.cls, how.enums)
+
+
 def _in_zone(value: datetime, name: str, offset: float, fold: int) -> datetime:
     try:
         local = value.astimezone(timezone(timedelta(seconds=offset)))
@@ -285,9 +325,15 @@ def _in_zone(value: datetime, name: str, offset: float, fold: int) -> datetime:
 
 
 def _apply_to_object(value: Any, details: Details, how: _Pass) -> Any:
-    cls, inner = type(value), details.inner or {}
+    cls: Any = type(value)
+    inner = details.inner or {}
     known = attributes(value) if inner else {}
-    new = {name: _apply(known[name], inner[name], how) for name in known if name in inner}
+    enums = enums_by_field(cls) if inner and how.trusted else {}
+    new = {
+        name: _apply(known[name], inner[name], how._replace(enums=enums[name]) if enums.get(name) else how)
+        for name in known
+        if name in inner
+    }
     extra = {current_name(cls, name): each for name, each in (details.extra or {}).items()}
     new |= {name: each for name, each in extra.items() if how.trusted or _is_undeclared(cls, name)}
     for name, each in new.items():

@@ -36,6 +36,7 @@ from oarlock.machine.values.warnings import has_warned, warn_once
 
 ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
+_PLAIN_RECORD = "copy its fields into a plain record, such as a dataclass, or a SQLModel without `table=True`"
 
 
 class Boundary(enum.Enum):
@@ -147,7 +148,13 @@ class Gate:
             encoded = encoded or _encode(value)
             received = self._decode(self.codec.decode_untagged, encoded)
             return self._with_details(value, Passed(encoded, received), self._schema.has_details)
-        passed, conversions, changes = self._checked(value, self._trip(value))
+        passed = self._trip(value)
+        try:
+            passed, conversions, changes = self._checked(value, passed)
+        except (TypeError, AttributeError) as error:
+            if self._boundary in (Boundary.ITEM, Boundary.RESULT):  # Their callers have a second resort.
+                raise
+            raise _incomparable(error) from None
         if changes and self._boundary is Boundary.RESULT and self.codec.tree.has_code:
             with suppress(Rejected, Incomplete):  # A command may have changed what `__post_init__` sets.
                 passed, conversions, changes = self._checked(value, self._trip(value, verbatim=True))
@@ -191,6 +198,20 @@ class Gate:
             if not (each.is_sharing or set(each.classes or (object,)) <= {list, tuple}):
                 raise Rejected(f"{each.what}, because it is nested too deeply")
         return received
+
+    def check_fields(self, value: Any, received: Any) -> None:
+        """Compare only the fields of a result whose other attributes cannot be read. Raises `Rejected`."""
+        conversions = Conversions(self._is_lossy, other_models=True, only_fields=True)
+        try:
+            changes = [*conversions.unlisted(self.codec.tree, value, received, Place())]
+        except MemoryError:
+            raise
+        except Exception as error:
+            raise _incomparable(error) from None
+        for change in changes:
+            if not change.time:
+                raise Rejected(str(change._replace(advice=_PLAIN_RECORD)))
+            warn_once(self, f"{self._label}: {change}")
 
     def _trip(self, value: Any, *, verbatim: bool = False) -> Passed:
         """Encode and decode a value, with its tags and its UTC offsets."""
@@ -307,6 +328,10 @@ class Gate:
 
     def _varies(self, passed: Passed) -> bool:
         return _differ(self.codec.decode(passed.encoded), self.codec.decode(passed.encoded))
+
+
+def _incomparable(error: Exception) -> Rejected:
+    return Rejected(f"it cannot be compared with its copy ({error!r:.200}): {_PLAIN_RECORD}")
 
 
 def _concerns_dates(change: Change) -> bool:

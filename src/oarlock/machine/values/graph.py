@@ -227,6 +227,8 @@ class Difference(NamedTuple):
     what: str
     classes: tuple[type, type] | None = None
     """The classes of the original and of the copy, if they differ."""
+    needs_upgrade: bool = False
+    """Whether a snapshot would not have this difference at a higher feature level."""
 
     @property
     def is_sharing(self) -> bool:
@@ -251,11 +253,12 @@ class Comparison:
 
     Attributes:
         unset_differs: Whether a model and its copy disagree on which fields were set explicitly.
+        decimals_differ: Whether one side has a `Decimal` where the other has an equal integer or float.
     """
 
     def __init__(self, *, of_state: bool = False) -> None:
         self._of_state = of_state
-        self.unset_differs = False
+        self.unset_differs = self.decimals_differ = False
         self._copies: dict[int, Any] = {}
         self._originals: dict[int, Any] = {}
         """Each side's objects, by the ID of their counterpart. This also keeps the IDs from being reused."""
@@ -267,7 +270,7 @@ class Comparison:
 
     def rewind(self, seen: tuple[int, int]) -> None:
         """Forget the objects that were compared since `seen` was read."""
-        self.unset_differs = False
+        self.unset_differs = self.decimals_differ = False
         for known, size in zip((self._copies, self._originals), seen, strict=True):
             while len(known) > size:
                 known.popitem()
@@ -313,6 +316,8 @@ class Comparison:
             elif not (cls in _NUMBERS and type(other) in _NUMBERS and one == other):
                 what = f"{cls.__name__} would become {type(other).__name__}"
                 self._found[Difference(path, what, (cls, type(other)))] = None
+            elif Decimal in (cls, type(other)):
+                self.decimals_differ = True
         return groups
 
     def _compare(self, path: str, cls: type, ours: list[Any], theirs: list[Any]) -> Iterator[_Columns]:

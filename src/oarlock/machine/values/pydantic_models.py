@@ -42,8 +42,8 @@ def fields_of(value: Any) -> Any:
             f"{type(value).__name__} cannot be stored: use plain data, a dataclass, a msgspec.Struct or a "
             "Pydantic model"
         )
-    try:
-        return value.model_dump(mode="json", by_alias=False, round_trip=True)
+    try:  # A value of an unexpected class needs no warning, because it is compared with its copy.
+        return value.model_dump(mode="json", by_alias=False, round_trip=True, warnings=False)
     except UnicodeDecodeError as error:
         raise ValueError(
             f"{type(value).__name__} has bytes that are not UTF-8: set ser_json_bytes and val_json_bytes to "
@@ -59,6 +59,7 @@ def from_fields(kind: Any, value: Any) -> Any:
     """Build a model from its fields. If `kind` is not a model class, return the value unchanged."""
     if not is_model(kind):
         _check_release(kind)
+        _check_outside_model(kind, value)
         return value
     # Go through JSON: strict models accept dates and decimals as strings only in JSON mode.
     try:
@@ -66,6 +67,23 @@ def from_fields(kind: Any, value: Any) -> Any:
     except TypeError:
         _check_release(kind)
         raise
+
+
+def _check_outside_model(kind: Any, value: Any) -> None:
+    """Raise `TypeError` for a class such as `EmailStr`, which only Pydantic can decode."""
+    if (
+        isinstance(kind, type)
+        and hasattr(kind, "__get_pydantic_core_schema__")
+        and not isinstance(value, kind)
+    ):
+        plain = next(
+            (each for each in ("datetime", "date") if kind.__name__.lower().endswith(each)),
+            type(value).__name__,
+        )
+        raise TypeError(
+            f"{kind.__name__} only works in a field of a Pydantic model: put the value into a model, or "
+            f"annotate it as {plain}"
+        )
 
 
 def _check_release(kind: Any) -> None:

@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import datetime
+from itertools import chain, cycle
 from typing import Any, Literal, get_origin
 
 import msgspec
@@ -123,13 +124,16 @@ class Reader:
             return self._fields(own, data, path, is_tagged=True)
         if not (is_map(data) or is_array(data)):
             return self._scalar(tree, data, path)
+        if self._bare and sum(each.kind is not Kind.LEAF for each in tree.inner) > 1:
+            with suppress(ValueError):  # Only Pydantic can tell these alternatives apart.
+                value = pydantic_models.read_field(tree, _decode_plain(data), self._model)
+                chosen = next((each for each in tree.inner if _is_instance(value, each)), None)
+                return value if chosen is None else self.read(chosen, data, path)
         found = alternatives_for(tree, data)
         if len(found) == 1:
             return self.read(found[0], data, path)
         if name is not None:
             raise _unknown(tree, name, path)
-        if self._model is not None:  # Pydantic can tell the alternatives apart.
-            return pydantic_models.read_field(tree, _decode_plain(data), self._model)
         if not found:
             raise ValidationError(f"the value is none of {tree.annotation} - at `{path}`")
         first, second = (getattr(each.cls, "__name__", "Any") for each in found[:2])
@@ -268,6 +272,18 @@ def _fields_of_model(
             place.bypassed() if bypassed else place, stored[key], again.get(key, ABSENT), loaded
         )
     return found
+
+
+def _is_instance(value: Any, tree: Tree) -> bool:
+    """Whether a value and its items certainly have a type."""
+    if tree.kind is Kind.CHOICE:
+        return any(_is_instance(value, each) for each in tree.inner)
+    if type(value) is not tree.cls:
+        return False
+    if tree.kind not in (Kind.ITEMS, Kind.PLACES, Kind.PAIRS):
+        return True
+    items = chain.from_iterable(value.items()) if tree.kind is Kind.PAIRS else value
+    return all(map(_is_instance, items, cycle(tree.inner)))
 
 
 def _is_readable(place: Place, plain: Any) -> bool:

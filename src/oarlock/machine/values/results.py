@@ -135,8 +135,17 @@ class Results:
             return None  # The caller reports it, unless its own annotation accepts the result.
         except (Rejected, MemoryError):
             raise
-        except Exception:  # A validator has failed, and will do so for the caller.
+        except Exception:
+            self._check_fields(result)
             return None
+
+    def _check_fields(self, result: Any) -> None:
+        """Raise `Rejected` if a result would change, after a validator or the comparison has failed."""
+        try:
+            received = self._decode_plain(self.encode(result))
+        except Exception:  # It was a validator, which will also fail for the caller.
+            return
+        self.gate.check_fields(result, received)
 
     def _with_zones(self, result: Any, plain: bytes) -> bytes:
         """Return an encoding without tags in which annotated datetimes keep their offsets."""

@@ -152,12 +152,20 @@ class Values:
         given = Stored(raw, details, translation.written, is_trusted=False)
         # To another class, or to any class if plain data was stored, the value is input like any other.
         is_edited = is_own or any(each.label in self._names for each in given.written)
-        found = load_stored(codec, given, keeps=is_edited, decode=None if is_own else codec.decode)
+        found = load_stored(
+            codec,
+            given,
+            keeps=is_edited,
+            decode=None if is_own else codec.decode,
+            is_harmless=lambda loss: loss.place.key in retired,
+        )
         for loss in found.changed:
             is_rounded = loss.cause is Cause.ROUNDED and type(loss.stored) is int
             if is_rounded or (loss.cause is Cause.REINTERPRETED and stored.types):
                 raise refusal_of(loss)
-        found.warn(self)
+        found.warn(
+            self, ": correct it before you write it again, or list the field in the handle's `retired`"
+        )
         losses = [each for each in found.unknown if not _has_default(each, given.written)]
         losses += found.destroyed if is_edited else []
         lost = {(each.place.label, str(each.place.key)) for each in losses if each.place.record}

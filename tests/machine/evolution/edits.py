@@ -1,0 +1,283 @@
+"""Edits of a stored class, as source text, and the members that run each version."""
+
+import sys
+import types
+from typing import Any, NamedTuple
+
+from oarlock.machine import MachineAdapter
+from oarlock.machine.levels import LEVEL
+
+HEAD = """
+import enum, msgspec, oarlock, uuid
+from collections import deque
+from dataclasses import dataclass, field
+from datetime import *
+from decimal import Decimal
+from typing import *
+from typing_extensions import TypedDict
+from pydantic import AfterValidator, BaseModel, Field, HttpUrl, RootModel
+from pydantic import field_serializer, field_validator, model_serializer, model_validator
+from oarlock import batteries
+RETIRED = {}
+"""
+MACHINES = {
+    "annotated": """
+class Table(oarlock.StateMachine, retired=RETIRED):
+    rows: list[Row]
+    def __init__(self): self.rows = []
+    @oarlock.command
+    def fill(self, rows: list[Row]) -> None: self.rows = rows
+""",
+    "battery": """
+class Table(batteries.Parts, retired=RETIRED):
+    def __init__(self): self.rows = batteries.List[Row]()
+    def fill(self, rows): self.rows.restore(batteries.battery.Stored(0, rows))
+""",
+    "own methods": """
+class Table(oarlock.StateMachine, retired=RETIRED):
+    def __init__(self): self.rows = []
+    def fill(self, rows): self.rows = rows
+    def snapshot(self) -> list[Row]: return self.rows
+    def restore(self, rows: list[Row]) -> None: self.rows = rows
+""",
+}
+
+
+class Version:
+    """A member with one version of the class `Row`."""
+
+    def __init__(self, source: str, machine: str = "annotated", level: int = LEVEL) -> None:
+        module = sys.modules["edited_rows"] = types.ModuleType("edited_rows")
+        self.scope = vars(module)
+        exec(HEAD + source + MACHINES[machine], self.scope)
+        self.adapter: Any = MachineAdapter(self.scope["Table"]())
+        self.adapter.extensions.enable(level)
+
+    @property
+    def rows(self) -> list[Any]:
+        return list(self.adapter.machine.rows)
+
+    def fill(self, *rows: str) -> "Version":
+        self.adapter.machine.fill([eval(each, self.scope) for each in rows])
+        return self
+
+    def load(self, snapshot: bytes) -> "Version":
+        self.adapter.install(self.adapter.prepare([snapshot]), 1)
+        return self
+
+    def holds(self, claim: str) -> bool:
+        return bool(self.rows) and all(eval(claim, self.scope | {"row": each}) for each in self.rows)
+
+
+class Edit(NamedTuple):
+    before: str
+    after: str
+    row: str
+    claim: str = ""
+    """What holds for the loaded `row`."""
+
+
+def record(head: str, *lines: str) -> str:
+    return f"{head}:\n" + "".join(f"    {each}\n" for each in lines)
+
+
+def model(*lines: str, name: str = "Row") -> str:
+    return record(f"class {name}(BaseModel)", *lines)
+
+
+def data(*lines: str, name: str = "Row") -> str:
+    return record(f"@dataclass(unsafe_hash=True)\nclass {name}", *lines)
+
+
+def struct(option: str, *lines: str) -> str:
+    return record(f"class Row(msgspec.Struct, {option})", *lines)
+
+
+def validator(expression: str, mode: str = "after", field: str = "x") -> str:
+    return f"_check_{field} = field_validator('{field}', mode='{mode}')(lambda x: {expression})"
+
+
+def validated(annotation: str, expression: str, value: str, mode: str = "after") -> Edit:
+    """Return the edit that adds a validator."""
+    field = f"x: {annotation}"
+    return Edit(
+        model(field), model(field, validator(expression, mode)), f"Row(x={value})", f"row.x == {value}"
+    )
+
+
+def retyped(kind: Any, before: str, after: str, value: str, loaded: str = "", *more: str) -> Edit:
+    claim = f"repr(row.x) == repr({loaded})"
+    return Edit(kind(f"x: {before}"), kind(f"x: {after}", *more), f"Row(x={value})", claim)
+
+
+def converted(before: str, after: str, expression: str, value: str, loaded: str) -> Edit:
+    return retyped(model, before, after, value, loaded, validator(expression, "before"))
+
+
+def unchanged(source: str, row: str) -> Edit:
+    return Edit(source, source, row, f"row == {row}")
+
+
+GIFT, PLAIN_GIFT = model("text: str", "colour: str", name="Gift"), model("text: str", name="Gift")
+RED_GIFT = model("text: str", "colour: str = 'red'", name="Gift")
+GIFTS = "Row(x=[Gift(text='hi', colour='blue')])"
+SEES_ALL = "_see = model_validator(mode='before')(lambda fields: fields)"
+UNION = model("number: int", name="Card") + model("x: list[Card] | list[Gift]")
+BOUND = model("x: list[Gift] = Field(max_length=3)", SEES_ALL)
+LOWER, WORDS = "{key.lower(): each for key, each in x.items()}", "set('abcdefgh')"
+MINUTES = "timedelta(minutes=x) if type(x) is int else x"
+WRAP = "[x] if type(x) is str else x"
+WIDE = "a: str", "b: Decimal", "c: datetime", "d: set[str]", "e: dict[int, str]", "f: int"
+WIDE_ROW = (
+    f"Row(a='job', b=Decimal('1.50'), c=datetime(2027, 1, 1, tzinfo=UTC), d={WORDS}, e={{1: 'v'}}, f=3)"
+)
+WIDE_CLAIM = f"(str(row.b), row.c.year, row.d, row.e, row.f) == ('1.50', 2027, {WORDS}, {{1: 'v'}}, 3)"
+CAP = "def __post_init__(self): self.x = self.x[-2:]"
+PRICES = "[*map(Decimal, '123')]"
+LETTER = "Letter = enum.StrEnum('Letter', 'a')\n"
+
+KEPT = {
+    "keys merged": validated("dict[str, int]", LOWER, "{'A': 1, 'a': 2}"),
+    "keys rewritten": validated("dict[str, int]", LOWER, "{'A': 1}"),
+    "keys filtered": validated("dict[str, int]", "{key: x[key] for key in x if key != 'A'}", "{'A': 1}"),
+    "list deduplicated": validated("list[str]", "sorted(set(x))", "[*'aab']"),
+    "list sorted": validated("list[str]", "sorted(x)", "[*'ba']"),
+    "list capped": retyped(data, "list[str]", "list[str]", "[*'abc']", "[*'abc']", CAP),
+    "list capped in place": retyped(
+        data, "list[Decimal]", "list[Decimal]", PRICES, PRICES, "def __post_init__(self): del self.x[1:]"
+    ),
+    "list capped before": validated("list[Decimal]", "x[:1]", PRICES, "before"),
+    "set filtered": validated("set[str]", "x - {'a'}", WORDS),
+    "text to None": validated("str | None", "x if '@' in (x or '') else None", "'ann'"),
+    "text to None before": validated("str | None", "x or None", "''", "before"),
+    "text lowered": validated("str", "x.lower()", "'A'"),
+    "items lowered": retyped(
+        model, "list[str]", "list[Annotated[str, AfterValidator(str.lower)]]", "['A']", "['A']"
+    ),
+    "union capped": Edit(
+        GIFT + UNION, GIFT + UNION + f"    {validator('[]')}", GIFTS, "row.x[0].colour == 'blue'"
+    ),
+    "capped beside a conversion": Edit(
+        model("x: int", "y: list[int]"),
+        model("x: timedelta", "y: list[int]", validator(MINUTES, "before"), validator("x[:1]", field="y")),
+        "Row(x=2, y=[1, 2])",
+        "(row.x.seconds, row.y) == (120, [1, 2])",
+    ),
+    "enum renumbered": Edit(
+        *(f"Step = enum.Enum('Step', '{names}')\n" + data("x: Step") for names in ("A B", "A N B")),
+        "Row(Step.B)",
+        "row.x is Step.B",
+    ),
+    "tuple reordered": Edit(
+        *(record("class Row(NamedTuple)", each) for each in ("x: int; y: int", "y: int; x: int")),
+        "Row(1, 2)",
+        "row.x == 1",
+    ),
+    "omitted default changed": Edit(
+        *(struct("omit_defaults=True", f"x: int = {n}") for n in (1, 2)), "Row()", "row.x == 1"
+    ),
+}
+REFUSED = {
+    "removed field": Edit(GIFT + model("x: list[Gift]"), PLAIN_GIFT + model("x: list[Gift]"), GIFTS),
+    "removed in a union of lists": Edit(GIFT + UNION, PLAIN_GIFT + UNION, GIFTS),
+    "removed under a constraint": Edit(GIFT + BOUND, PLAIN_GIFT + BOUND, GIFTS),
+    "renamed under a constraint": Edit(GIFT + BOUND, PLAIN_GIFT + "    hue: str = 'blue'\n" + BOUND, GIFTS),
+    "list to set": retyped(data, "list[str]", "set[str]", "[*'aab']"),
+    "long list to set": retyped(data, "list[int]", "set[int]", "[*range(300), 0]"),
+    "list to set beside a validator": retyped(model, "list[str]", "set[str]", "[*'aab']", "", SEES_ALL),
+    "Decimal to float": retyped(model, "Decimal", "float", "'1.000000000000000001'"),
+    "Decimal to float beside a validator": retyped(
+        model, "Decimal", "float", "'1.000000000000000001'", "", SEES_ALL
+    ),
+    "version to float": retyped(model, "str", "float", "'3.10'"),
+    "padded text to int": retyped(model, "str", "int", "'007'"),
+    "minutes to timedelta": retyped(model, "int", "timedelta", "2"),
+    "large int to float": retyped(data, "int", "float", "2**53 + 1"),
+    "new random default": retyped(
+        data, "int", "int", "1", "", "y: uuid.UUID = field(default_factory=uuid.uuid4)"
+    ),
+}
+HARMLESS = {
+    "same model without a set": unchanged(model(*WIDE[:3], *WIDE[4:]), WIDE_ROW),
+    "same model": unchanged(model(*WIDE), WIDE_ROW),
+    "same dataclass": unchanged(data(*WIDE), WIDE_ROW),
+    "same nested sets": unchanged(
+        data("x: set[frozenset[str]]"), "Row({frozenset('abcde'), frozenset('abcd'), frozenset('cdefg')})"
+    ),
+    "same joined set": unchanged(
+        model(
+            "x: set[str]",
+            "_join = field_serializer('x')(lambda self, x: ''.join(x))",
+            validator("[*x]", "before"),
+        ),
+        f"Row(x={WORDS})",
+    ),
+    "same salted text": unchanged(
+        model(
+            "x: str",
+            "_salt = field_serializer('x')(lambda self, x: f'{uuid.uuid4()}:{x}')",
+            validator("x.rpartition(':')[2]", "before"),
+        ),
+        "Row(x='secret')",
+    ),
+    "same serialized model": unchanged(
+        model(
+            "x: set[str]",
+            "_dump = model_serializer(lambda self: [*self.x])",
+            "_load = model_validator(mode='before')(lambda x: {'x': x} if type(x) is list else x)",
+        ),
+        f"Row(x={WORDS})",
+    ),
+    "same NaN": Edit(*[data("x: float", "y: set[str]")] * 2, f"Row(float('nan'), {WORDS})", "row.x != row.x"),
+    "new field in a model": Edit(model(*WIDE), model(*WIDE, "g: int = 0"), WIDE_ROW, WIDE_CLAIM),
+    "new field in a dataclass": Edit(data(*WIDE), data(*WIDE, "g: int = 0"), WIDE_ROW, WIDE_CLAIM),
+    "new field by position": Edit(
+        *(struct("array_like=True, tag=True", each) for each in ("x: int", "x: int; y: int = 0")),
+        "Row(1)",
+        "row.x",
+    ),
+    "dataclass to model": Edit(data(*WIDE), model(*WIDE), WIDE_ROW, WIDE_CLAIM),
+    "defaults now omitted": Edit(
+        *(struct(f"omit_defaults={each}", "x: int = 1", "y: list[int] = []") for each in (False, True)),
+        "Row()",
+        "row.x",
+    ),
+    "retired field": Edit(model(*WIDE), model(*WIDE[1:]) + "RETIRED = {'Row.a': 1}", WIDE_ROW, WIDE_CLAIM),
+    "retired in a union": Edit(
+        GIFT + UNION, PLAIN_GIFT + UNION + "RETIRED = {'Gift.colour': 1}", GIFTS, "row.x"
+    ),
+    "removed at its default": Edit(data("x: int", "y: int = 0"), data("x: int"), "Row(1)", "row.x"),
+    "removed at its default under a constraint": Edit(
+        RED_GIFT + BOUND, PLAIN_GIFT + BOUND, "Row(x=[Gift(text='hi')])", "row.x"
+    ),
+    "declared rename": Edit(
+        model("x: int"), model("y: int", "z: int = 0", "__oarlock_was__ = {'y': 'x'}"), "Row(x=1)", "row.y"
+    ),
+    "int to float": retyped(data, "int", "float", "1", "1.0"),
+    "int to Decimal": retyped(data, "int", "Decimal", "1", "Decimal(1)"),
+    "float to Decimal": Edit(model("x: float"), model("x: Decimal"), "Row(x=2.0)", "row.x == 2"),
+    "short Decimal to float": retyped(model, "Decimal", "float", "'1.50'", "1.5"),
+    "text to enum": Edit(data("x: str"), LETTER + data("x: Letter"), "Row('a')", "row.x is Letter.a"),
+    "text to URL": retyped(model, "str", "HttpUrl", "'http://a.example'", "HttpUrl('http://a.example')"),
+    "hex text to UUID": retyped(data, "str", "uuid.UUID", "'ab' * 16", "uuid.UUID('ab' * 16)"),
+    "date to datetime": retyped(model, "date", "datetime", "'2027-01-01'", "datetime(2027, 1, 1)"),
+    "unique list to set": Edit(
+        data("x: list[str]"), data("x: set[str]"), f"Row([*{WORDS}])", f"row.x == {WORDS}"
+    ),
+    "set of records grows": Edit(
+        *(data(each, name="Tag") + data("x: set[Tag]") for each in ("a: str", "a: str; b: int = 0")),
+        f"Row(set(map(Tag, {WORDS})))",
+        "len(row.x) == 8",
+    ),
+    "converted unit": converted("int", "timedelta", MINUTES, "2", "timedelta(minutes=2)"),
+    "converted cents": converted("int", "float", "x / 100 if type(x) is int else x", "250", "2.5"),
+    "converted blank": converted("str", "int | None", "x or None", "''", "None"),
+    "converted format": converted("str", "date", "x.replace('/', '-')", "'2027/01/02'", "date(2027, 1, 2)"),
+    "wrapped in a list": converted("str", "list[str]", WRAP, "'a'", "['a']"),
+    "wrapped and retired": Edit(
+        model("x: str"),
+        model("x: list[str]", validator(WRAP, "before")) + "RETIRED = {'Row.x': 1}",
+        "Row(x='a')",
+        "row.x == ['a']",
+    ),
+}
