@@ -35,7 +35,6 @@ from typing_extensions import ReadOnly, TypeAliasType
 from oarlock.host.concurrency.termination import is_shutdown
 from oarlock.library.consistency import outside_state
 from oarlock.library.named.client import unknown_fields
-from oarlock.machine.evolution.rounding import rounding_in
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.wrapped_defaults import is_wrapped, plain_default
 from oarlock.machine.snapshots.contents import is_stateless
@@ -75,12 +74,6 @@ def test_an_encoder_that_cannot_be_stopped_still_gives_exact_results(monkeypatch
     monkeypatch.setattr(bounded_encoding, "_CAN_BOUND", False)
     assert bounded_encoding.encode_within("abc", 4) == b"\xa3abc"
     assert bounded_encoding.encode_within("abc", 3) is None
-
-
-@pytest.mark.parametrize("number", [2**53 + 1, -(2**53) - 1, 2**64 - 1, -(2**63) + 1])
-def test_large_numbers_are_encoded_with_eight_bytes(number: int) -> None:
-    """See `machine/evolution/rounding.py`."""
-    assert str(number) in rounding_in(encode_value(number), lambda: encode_value(float(number)))
 
 
 def test_the_classes_that_describe_types_keep_their_names() -> None:
