@@ -500,6 +500,10 @@ class Runtime:
         self._running()
         return await self._snapshot_now()
 
+    def retry_snapshots(self) -> None:
+        """End the delay that follows a failed snapshot, because its cause is gone."""
+        self._snapshots.retry()
+
     async def _snapshot_now(self) -> StoredSnapshot:
         snapshots, index = self._snapshots, self.applied_index
         await self._snapshot_written()

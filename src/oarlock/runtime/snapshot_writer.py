@@ -279,6 +279,12 @@ class SnapshotWriter:
             self._timer.cancel()
         self._timer = self._loop.call_later(seconds, self._on_timer)
 
+    def retry(self) -> None:
+        """End the delay that follows a failure."""
+        if self._failed and self._timer is not None and not self._closed:
+            self._timer.cancel()
+            self._on_timer()
+
     def _on_timer(self) -> None:
         self._timer = None
         self._failed = self.raft.snapshots.backing_off = self.raft.snapshots.is_failing = False

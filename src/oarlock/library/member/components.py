@@ -125,6 +125,7 @@ class Components:
             runtime,
             machine,
             self._data_dir,
+            features=features,
             rollout=rollout,
             peers=peers,
             trusted=trusted,

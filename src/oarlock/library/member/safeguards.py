@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-from oarlock.errors import IncompatibleCode, Stopped, StorageError
+from oarlock.errors import IncompatibleCode, OarlockError, Stopped, StorageError
 from oarlock.host.timeouts import wait_for
 from oarlock.library.consistency.chance_in_commands import chance_warnings
 from oarlock.library.consistency.checked_machine import CheckedMachine
@@ -22,8 +22,11 @@ from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.abandoned_jobs import AbandonedJobs
 from oarlock.library.member.admin_requests import serve_requests
+from oarlock.library.member.features import Features
 from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
 from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
+from oarlock.machine.levels import Since
+from oarlock.machine.snapshots.advice import NEEDS_UPGRADE
 from oarlock.raft import NodeId
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.runtime import Runtime
@@ -59,6 +62,7 @@ class Safeguards:
         machine: CheckedMachine,
         data_dir: Path | None,
         *,
+        features: Features,
         rollout: Rollout,
         peers: PeerCode,
         trusted: asyncio.Event,
@@ -72,6 +76,7 @@ class Safeguards:
         self._quarantined: tuple[str, ...] = ()
         self._data_dir = data_dir
         self.tasks: list[asyncio.Task[None]] = []
+        self._features = features
         self._rollout = rollout
         self._peers = peers
         machine.adapter.extensions.on_abandoned = AbandonedJobs(self._is_replaying).note
@@ -112,7 +117,7 @@ class Safeguards:
             raise refusal_of(runtime.halted, self._machine.adapter)
         await self._deployment.load()
         parts.push_async_callback(self._deployment.save)
-        tasks = [self._rollout.run, self._check.run, self.repair.serve]
+        tasks = [self._rollout.run, self._check.run, self.repair.serve, self._upgrade_when_needed]
         if self._data_dir is not None:
             tasks += [
                 self._maintain,
@@ -219,12 +224,34 @@ class Safeguards:
 
     async def snapshot(self) -> int:
         """Write a snapshot, and return its index. Raises `StorageError`."""
+        level = self._machine.adapter.extensions.level
         try:
             return (await self._runtime.write_snapshot()).snapshot.index
         except StorageError:
+            if await self._upgrade_for_snapshots(since=level):
+                return await self.snapshot()
             if problem := self._machine.snapshot_problem:
                 raise StorageError(f"cannot write a snapshot: {problem}") from None
             raise
+
+    async def _upgrade_when_needed(self) -> None:  # compat-level: 3
+        while True:
+            await asyncio.sleep(_MAINTENANCE_SECONDS)
+            await self._upgrade_for_snapshots(since=self._machine.adapter.extensions.level)
+
+    async def _upgrade_for_snapshots(self, since: int) -> bool:
+        """Raise the feature level if the state can have no snapshot at this one. Return whether it did."""
+        machine = self._machine
+        problems = [
+            machine.snapshot_problem,
+            *(machine.omissions if machine.adapter.backend.is_derived else ()),
+        ]
+        if since < Since.EXACT_STATES and any(NEEDS_UPGRADE in each for each in problems):
+            with suppress(OarlockError):  # The problem stays reported, and this is tried again.
+                if not await self._features.enable(Since.EXACT_STATES, PEER_SECONDS):
+                    self._runtime.retry_snapshots()
+                    return True
+        return False
 
     async def _omissions(self) -> int:
         """Raise `StorageError` with what snapshots omit, for the command line."""
