@@ -421,7 +421,7 @@ class MachineAdapter:
         loans, decode_usual = self._loans, self._usual_calls.decode
         parts = self.commands.original_parts
         is_observed = self.on_change is not None or self.recent is not None
-        may_inline = not (is_observed or self.extensions.tenure.build)
+        may_inline = not (is_observed or self.extensions.tenure.stamp)
         for command in commands:
             self.running = command
             if command.time > sessions.now:
@@ -431,7 +431,7 @@ class MachineAdapter:
             if usual is None or (parts is not None and parts.replaced_part_of(usual[0].name)):
                 level = self.extensions.level
                 results.append(self._apply_one(command))
-                may_inline = may_inline and not self.extensions.tenure.build
+                may_inline = may_inline and not self.extensions.tenure.stamp
                 if level < Since.FIXED_CONTEXT <= self.extensions.level:
                     self.backend.leave_level(level)
                     return

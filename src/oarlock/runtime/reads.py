@@ -51,6 +51,8 @@ class Reads:
         """Groups of reads that wait for their read index to be applied, with the time of each request."""
         self.fresh_at = -math.inf
         """The local state includes everything that was committed before this time, on the core's clock."""
+        self.has_had_log = False
+        """Whether `committed` has released a read, so that the log was once up to date."""
         self.late = 0
         """Number of ReadIndex requests that timed out and were retried."""
         self.failed = 0
@@ -115,6 +117,7 @@ class Reads:
         for needed, _, waiters in list(self._confirmed):
             for waiter in waiters:
                 if needed <= index and not waiter.needs_state:
+                    self.has_had_log = True
                     self._finish(waiter, None)
 
     def deadlines(self) -> list[tuple[float, float]]:

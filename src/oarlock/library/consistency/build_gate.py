@@ -61,7 +61,7 @@ class BuildGate:
 
     @property
     def reason(self) -> str:
-        return f"it stands by for the state of the build {self.awaits.build!r}"
+        return f"it stands by, because the next entry is for {describe(self.awaits.build)}"
 
     def may_execute(self, index: int) -> bool:
         return self.is_in_force or index <= self.accepted_at
@@ -128,6 +128,10 @@ class BuildGate:
         if self.tenure.number > self.latest.number:
             self.latest = self.tenure
         self.on_change()
+
+
+def describe(build: str) -> str:
+    return f"the build {build!r}" if build else "code without a build"
 
 
 def _successor(tenure: Tenure, entry: Entry) -> Tenure | None:

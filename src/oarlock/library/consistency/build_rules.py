@@ -29,7 +29,7 @@ def may_enter(build: str, tenure: Tenure, following: Tenure) -> bool:
     if following.accepted_by:
         return False  # One member's new outcome replaces all other states, even those of the right build.
     # Before the first build, every member has computed a state with its own code.
-    return bool(tenure.build) or following.allows(build)
+    return tenure.number > 0 or following.allows(build)
 
 
 class Custody(NamedTuple):
@@ -121,7 +121,7 @@ def majority_build(configuration: Configuration, reports: Reports) -> str | None
 def first_tenure(
     configuration: Configuration, own: Report, reports: Reports, *, is_new: bool
 ) -> Tenure | None:
-    """Return the tenure that a member proposes while no build is in force.
+    """Return the tenure that a member proposes in a cluster that has never had a build.
 
     Args:
         is_new: Whether no command has run yet. Commands then wait, so any build is better than none.
@@ -134,7 +134,7 @@ def first_tenure(
 
 
 def next_tenure(configuration: Configuration, tenure: Tenure, reports: Reports) -> Tenure | None:
-    """Return the tenure that a current member proposes after one with a build: a switch, or a pause."""
+    """Return the tenure that a current member proposes after the first: a switch, or a pause."""
     wanted = majority_build(configuration, reports)
     if wanted is not None and wanted != tenure.build:
         return Tenure(tenure.number + 1, wanted)
@@ -169,7 +169,7 @@ def may_leave(configuration: Configuration, reports: Reports) -> bool:
         return False
     if not _having(reports, Condition.CURRENT, Condition.BEHIND):
         return True
-    if tenure.build and next_tenure(configuration, tenure, reports) is not None:
+    if next_tenure(configuration, tenure, reports) is not None:
         return False
     heirs = _having(staying, Condition.CURRENT).values()
     return not _sound(staying) or any(each.tenure == tenure for each in heirs)

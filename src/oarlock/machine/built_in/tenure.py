@@ -23,7 +23,7 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
     number: int = 0
     """Counts the tenures. It is 0 in a cluster that has never had a build."""
     build: str = ""
-    """The build in force, or "" if every member executes commands."""
+    """The build in force. After a cluster has given builds up, "" stands for all code that has none."""
     is_paused: bool = False
     """Whether commands wait, so that the snapshot of a member that stops has all of them."""
     accepted_by: int = 0
@@ -32,11 +32,11 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
     @property
     def stamp(self) -> int:
         """The `Call.tenure` of the commands that are valid in this tenure."""
-        return self.number if self.build else 0
+        return self.number if self.build or self.is_paused else 0
 
     def allows(self, build: str) -> bool:
         """Whether a member with this build may execute the commands of this tenure."""
-        return self.build in ("", build)
+        return self.build == build or not self.number
 
     def voids(self, stamp: int) -> bool:
         """Whether a command of the application has no effect if it is logged in this tenure."""

@@ -19,11 +19,12 @@ from oarlock.errors import (
     UsageError,
 )
 from oarlock.library.consistency import build_rules as rules
+from oarlock.library.consistency.build_gate import describe
 from oarlock.library.consistency.build_rules import Condition, Report
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.member.builds.peer_service import PeerService
-from oarlock.library.member.builds.readiness import Readiness, describe
+from oarlock.library.member.builds.readiness import Readiness
 from oarlock.library.member.builds.roster import Roster
 from oarlock.library.member.builds.router import Router
 from oarlock.library.member.builds.tunnel import Segment, Tunnels
@@ -76,7 +77,7 @@ class Deployment:
 
     def _on_news(self, report: Report | None = None) -> None:
         self._news.set()
-        names_build = self._gate.own or self._gate.latest.build or self._gate.awaits.number
+        names_build = self._gate.own or self._gate.latest.stamp or self._gate.awaits.number
         if not self._is_active.is_set() and (names_build or (report is not None and report.build)):
             self._activate()
 
@@ -104,6 +105,7 @@ class Deployment:
         try:
             async with asyncio.TaskGroup() as tasks:
                 for duty in (
+                    self._catch_up,
                     self._switch,
                     self._write_snapshot,
                     self._get_state,
@@ -151,6 +153,17 @@ class Deployment:
         self._service.broadcast(self._service.heartbeat())
         await asyncio.sleep(HEARTBEAT_SECONDS / 2)
 
+    async def _catch_up(self) -> None:
+        runtime = self._runtime
+        is_done = (
+            runtime.startup.is_finished(Step.CATCH_UP)
+            if runtime.stands_by
+            else math.isfinite(runtime.staleness)
+        )
+        if not is_done:
+            await runtime.configuration_barrier()
+            self._news.set()
+
     # ---- Switching
 
     def _awaits_first_build(self) -> bool:
@@ -165,7 +178,7 @@ class Deployment:
 
     def _due_tenure(self) -> Tenure | None:
         roster, configuration = self._roster, self._runtime.configuration
-        if roster.own.tenure.build:
+        if roster.own.tenure.number:
             return rules.next_tenure(configuration, roster.own.tenure, roster.reports)
         if self._adoption_obstacle() or not self._frontend.is_prepared:
             return None
@@ -175,9 +188,6 @@ class Deployment:
 
     async def _switch(self) -> None:
         runtime, machine = self._runtime, self._machine
-        if runtime.halted is None and not math.isfinite(runtime.staleness):
-            await runtime.barrier(_PROPOSAL_SECONDS)
-            self._update()
         if self._roster.own.condition is not Condition.CURRENT or (tenure := self._due_tenure()) is None:
             return
         if machine.adapter.extensions.level < Since.BUILDS:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from oarlock.errors import Busy, UsageError, WrongVersion, with_code
-from oarlock.library.member.builds.readiness import describe
+from oarlock.library.consistency.build_gate import describe
 from oarlock.library.member.builds.roster import Roster
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.replies import Reply

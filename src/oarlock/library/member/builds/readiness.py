@@ -6,6 +6,7 @@ import asyncio
 import logging
 
 from oarlock.library.consistency import build_rules as rules
+from oarlock.library.consistency.build_gate import describe
 from oarlock.library.consistency.build_rules import Condition
 from oarlock.library.member.builds.roster import Roster
 from oarlock.runtime.leader_changes import member_name
@@ -36,8 +37,6 @@ class Readiness:
         self._clock = asyncio.get_running_loop().time
         self._started_at = self._served_at = self._clock()
         self._logged = ""
-        self._target_index = 0
-        """The index that another member had applied when this one first heard of it."""
         self.was_ready = False
 
     def update(self) -> None:
@@ -45,7 +44,6 @@ class Readiness:
         roster, runtime = self._roster, self._runtime
         if not (outage := self.outage()):
             self._served_at, self._logged = self._clock(), ""
-            self._target_index = self._target_index or roster.reports[roster.servers[0]].applied
             if not self.was_ready and runtime.leader_id and runtime.startup.is_finished(Step.PROMOTION):
                 is_current = roster.own.condition is Condition.CURRENT
                 self.was_ready = is_current if roster.is_in_force else not self._start_problem()
@@ -80,7 +78,7 @@ class Readiness:
         ]
         if rules.needs_state(runtime.configuration, build, reports, silent):
             return f"this member waits for the switch to {describe(build)}: do not stop another member yet"
-        return "this member's log has not caught up" if runtime.commit_index < self._target_index else ""
+        return "" if runtime.startup.is_finished(Step.CATCH_UP) else "this member's log has not caught up"
 
     def outage(self) -> str:
         """Return why no member can execute commands, or "" if one does, or is about to."""
@@ -123,7 +121,7 @@ class Readiness:
         awaited = rules.awaited_tenure(roster.reports)
         sources = {each.sources for each in roster.announcements.values() if each.report.build == gate.own}
         unprotected = ""
-        if gate.own and not gate.latest.build:
+        if gate.own and not gate.latest.number:
             unprotected = adoption_obstacle or "not all members have a build yet"
         elif gate.own and len(sources) > 1:
             unprotected = f"members with different code have {describe(gate.own)}"
@@ -137,7 +135,3 @@ class Readiness:
             outage=self.outage() if self._is_outage_lasting and not roster.is_in_force else "",
             unprotected=unprotected,
         )
-
-
-def describe(build: str) -> str:
-    return f"the build {build!r}" if build else "code without a build"

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from oarlock.errors import Busy, OutcomeUnknown, RequestTimeout, Stopped, UsageError, WrongVersion
 from oarlock.library.changes import StateChange
+from oarlock.library.consistency.build_gate import describe
 from oarlock.library.member.builds.line import Line
 from oarlock.library.member.builds.peer_link import PeerLink
 from oarlock.library.member.builds.roster import Roster
@@ -243,7 +244,7 @@ class Router:
             ):
                 raise
             build = self._roster.gate.latest.build
-            raise WrongVersion(f"the build {build!r} is in force, and has no query {name}") from None
+            raise WrongVersion(f"{describe(build)} is in force, and has no query {name}") from None
 
     async def forward_query(self, call: bytes, max_staleness: float, timeout: float) -> bytes:
         return await self._ask_about(call, lambda left: Query(call, max_staleness, left, self.index), timeout)

@@ -1,0 +1,54 @@
+"""No order of restarts, crashes and partitions lets two builds execute an entry, unless a rule is deleted."""
+
+from __future__ import annotations
+
+import pytest
+
+from oarlock.library.consistency import build_rules as rules
+from oarlock.machine.built_in.tenure import Tenure
+from tests.model.builds import GOES_ON, NO_CANARY, ONE_BUILD, ONE_STATE, Budget, Deployments
+from tests.model.explorer import explore
+from tests.raft.mutation import Mutation, broken
+from tests.settings import scaled
+
+pytestmark = pytest.mark.slow
+
+SCENARIOS = {
+    "faults": ("AABBC", Budget(commands=2, crashes=2, partitions=scaled(1, nightly=2)), "returns"),
+    "snapshots": ("AABBC", Budget(commands=1, crashes=2, snapshots=1), "compacts"),
+    "clean stops": ("AABBC", Budget(commands=1, stops=scaled(2, nightly=3)), "pauses"),
+    "operator": ("ABBBC", Budget(commands=1, crashes=1, partitions=1, acceptances=1), "repeats"),
+    "new": ("AABBC", Budget(commands=1, crashes=scaled(1, nightly=2), partitions=1), "loads"),
+}
+
+
+def model_of(scenario: str) -> Deployments:
+    builds, budget, _ = SCENARIOS[scenario]
+    return Deployments(builds, budget, is_new=scenario == "new")
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_five_members_with_three_builds_keep_one_state_and_go_on(scenario):
+    result = explore(model_of(scenario))
+    print(scenario, result)
+    assert result.complete, str(result)
+    assert {"begins", SCENARIOS[scenario][2]} <= {step.split()[1] for step in result.taken}
+
+
+@pytest.mark.parametrize(
+    ("function", "clause", "instead", "scenario", "violation"),
+    [
+        (rules.may_apply, "tenure.allows(build)", "True", "faults", ONE_BUILD),
+        (Tenure.voids, "stamp != self.stamp", "False", "faults", ONE_BUILD),
+        (rules.may_enter, "following.accepted_by", "False", "operator", ONE_STATE),
+        (rules.may_enter, "following.allows(build)", "True", "new", ONE_STATE),
+        (rules.custody_of_snapshot, "tenure.allows(build)", "True", "snapshots", NO_CANARY),
+        (rules.custody_in, "following.build != tenure.build", "False", "clean stops", GOES_ON),
+        (rules.custody_in, "following.accepted_by", "False", "operator", GOES_ON),
+        (rules.next_tenure, "tenure.is_paused and can_go_on", "False", "clean stops", GOES_ON),
+        (rules.state_source, "each.tenure.allows(own.build)", "False", "faults", GOES_ON),
+    ],
+)
+def test_a_deleted_rule_is_noticed(function, clause, instead, scenario, violation):
+    with broken(Mutation(clause, clause, function, clause, instead)):
+        assert explore(model_of(scenario)).violation == violation
