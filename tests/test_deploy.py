@@ -70,6 +70,7 @@ def test_the_image_starts_a_member_that_others_can_reach() -> None:
 
 def test_the_shop_gets_its_variables_and_a_name_that_lists_all_members() -> None:
     needed = set(re.findall(r'environ\["(\w+)"\]', (DEPLOY / "shop/shop.py").read_text()))
+    needed -= set(re.findall(r"ENV (\w+)=", (DEPLOY / "shop/Dockerfile").read_text()))
     for member in yaml.safe_load((DEPLOY / "shop/compose.yaml").read_text())["services"].values():
         assert member["environment"].keys() == needed
         assert member["environment"]["JOIN"] == f"http://{member['networks']['default']['aliases'][0]}:7001"

@@ -5,12 +5,14 @@ from __future__ import annotations
 import ast
 import asyncio
 import contextlib
+import os
 import re
 import shutil
 import subprocess
 import sys
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import closing
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -205,8 +207,18 @@ async def test_members_and_clients_accept_certificates_and_a_token(reader: Reade
         assert await client.query(client.machine.sold_out, "oar")
 
 
+async def test_the_shop_puts_its_build_in_force(reader: Reader, tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("GIT_SHA", "4f2a9c1")
+    with closing(PortReservation()) as ports:
+        place = {"name": "a", "data_dir": tmp_path / "a", "peers": f"a=http://127.0.0.1:{ports.take()}"}
+        await reader.run(examples("guide/library/deploy")[0], os=os, Shop=banks.Bank, **place)
+        async with reader.names["replica"] as replica:
+            await until(replica.health)
+            assert replica.status().machine.build.in_force == "4f2a9c1"
+
+
 async def test_the_bank_keeps_its_old_behavior_until_the_switch(reader: Reader) -> None:
-    await reader.run(examples("guide/library/deploy")[1])
+    await reader.run(examples("guide/library/deploy")[2])
     bank = reader.names["Bank"]()
     with at_version(1):
         bank.pay_in("ann", 70)
@@ -228,7 +240,7 @@ async def test_the_shop_with_a_renamed_and_a_removed_field_reads_its_orders(read
 
     async with reader.member(Shop()) as replica:
         await replica.submit(Shop.place)
-    await reader.run(examples("guide/library/deploy")[0], oarlock=oarlock, pydantic=pydantic)
+    await reader.run(examples("guide/library/deploy")[1], oarlock=oarlock, pydantic=pydantic)
     async with reader.member(shop := reader.names["Shop"]()):
         assert shop.orders[1].model_dump() == {"buyer": "ann"}
 

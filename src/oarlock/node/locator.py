@@ -214,7 +214,7 @@ class Locator:
             process=self._transport.handshaker.process,
             has_leader=self._has_leader(),
             claims_id=self._claims_id(),
-            may_vote=self.own.may_vote and self._runtime.halted is None and not is_stopping,
+            may_vote=self.own.may_vote and not self._runtime.is_faulty and not is_stopping,
             is_stopping=is_stopping,
             last_index=self._runtime.raft.log.last_index,
             last_removed=removed[-1] if removed else 0,

@@ -276,7 +276,7 @@ class JoinHandler:
 
     async def _read_barrier(self) -> bool:
         try:
-            await self._member.barrier()
+            await self._member.configuration_barrier()
         except RequestError:
             return False
         return True

@@ -135,7 +135,8 @@ class SelfPromotion:
 
     def _wanted_voters(self) -> int:
         try:
-            self._runtime.check_state()
+            if not self._runtime.stands_by:
+                self._runtime.check_state()
         except RequestError:
             return 0  # A member that cannot apply the log should not vote.
         return 0 if self._was_voter or self._runtime.departure.is_near else self._max_voters

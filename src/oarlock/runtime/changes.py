@@ -70,6 +70,10 @@ class ChangeRequests:
         if (future := self._requested.pop(reply.number, None)) is not None:
             settle(future, reply, None)
 
+    def has_applied(self, index: Index) -> bool:
+        """Whether the configuration at an index is applied. A member that stands by applies nothing else."""
+        return self.raft.applied_index >= index or any(each >= index for each, _ in self._applied)
+
     def configuration_applied(self, index: Index, term: Term) -> None:
         """Record that a configuration entry was applied."""
         self._applied.append((index, term))
@@ -192,7 +196,7 @@ class ChangeRequests:
         leaving = raft.id in request.change.remove
 
         def applied() -> bool:
-            return raft.applied_index >= index or (leaving and self.removed.done())
+            return self.has_applied(index) or (leaving and self.removed.done())
 
         def settled() -> bool:
             return not raft.committed_configuration.joint or (leaving and self.removed.done())

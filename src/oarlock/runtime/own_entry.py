@@ -181,7 +181,7 @@ class OwnEntry:
             raft.id,
             raft.configuration,
             raft.configuration_index,
-            is_applied=has_entry and raft.configuration_index <= raft.applied_index,
+            is_applied=has_entry and self._changes.has_applied(raft.configuration_index),
             first_urls=self._first_urls,
             unpublished=self.unpublished,
             claimed_urls=self.claimed_urls(),

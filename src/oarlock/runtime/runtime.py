@@ -121,7 +121,7 @@ class Runtime:
         self.machine_status: Callable[[], MachineStatus] | None = None
         self.describe: Callable[[Status], Status] = lambda status: status
         self.startup = startup = Startup()
-        startup.require(Step.CATCH_UP, lambda: math.isfinite(self._reads.fresh_at))
+        startup.require(Step.CATCH_UP, lambda: math.isfinite(self._reads.fresh_at) or self._reads.has_had_log)
         startup.require(Step.PUBLISH, lambda: self.own_entry.unpublished is None)
         startup.require(Step.MOVE, lambda: not self._addresses.moved)
         startup.require_for_health(Step.PROMOTION, lambda: self.own_entry.role_problem())
