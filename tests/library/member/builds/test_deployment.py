@@ -14,6 +14,7 @@ import oarlock
 from oarlock.batteries import Queue
 from oarlock.library.member.builds import deployment
 from oarlock.machine.levels import INITIAL_LEVEL
+from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, until
 
@@ -198,6 +199,40 @@ async def test_removing_all_members_with_the_state_first_hands_it_over(shops: Sh
     await canary.change_members(remove=["b", "c"])
     await canary.submit(Shop.sell, 2)
     assert await canary.query(Shop.sold) == [(1, "Shop"), (2, "NewShop")]
+
+
+async def test_errors_health_and_doctor_name_the_build_that_has_to_run_once_more(shops: Shops) -> None:
+    await shops.start("a", Shop)
+    await shops["a"].snapshot()
+    await shops["a"].submit(Shop.sell, 1)
+    shops["a"]._access.running().fail(oarlock.StorageError("the disk has failed"))
+    await shops.deploy("a", NewShop, waits=False)
+    stuck, advice = shops["a"], "the build 'Shop' has to run once more"
+    await until(lambda: advice in stuck.health().reason and stuck.status().machine.build.outage)
+    assert advice in str(diagnose({"a": stuck.status()})[0])
+    for call in (stuck.within(0.1).submit(Shop.sell, 2), stuck.within(0.1).query(Shop.sold)):
+        with pytest.raises(oarlock.RequestTimeout, match=f"nothing was done.*{advice}"):
+            await call
+    await shops.deploy("a", Shop)
+    await shops.deploy("a", NewShop)
+    assert await shops["a"].query(Shop.sold) == [(1, "Shop")]
+
+
+class RetypedShop(Shop):
+    sales: list[tuple[int, int]]  # type: ignore[assignment]
+
+
+async def test_a_build_that_cannot_read_the_handed_over_state_is_rolled_back(shops: Shops) -> None:
+    await shops.start("abc", Shop)
+    await shops.deploy("a", RetypedShop)
+    await shops.stop("b")
+    await shops["a"].submit(Shop.sell, 1)
+    await shops.start("b", RetypedShop, waits=False)
+    await until(lambda: shops["a"].failed.done() or shops["b"].failed.done())
+    await shops.stop("ab")
+    await shops.start("ab", Shop)
+    await shops["a"].submit(Shop.sell, 2)
+    assert await shops["b"].query(Shop.sold) == [(1, "Shop"), (2, "Shop")]
 
 
 async def test_three_builds_without_a_majority_are_named(shops: Shops) -> None:

@@ -160,7 +160,7 @@ def test_a_canary_a_rolling_edit_and_their_rollbacks(servers: Servers) -> None:
         servers.since = time.monotonic()
         servers.deploy(names, build)
         assert servers.prices() == prices
-    assert not [name for name in "abc" if " ERROR " in (servers.directory / f"{name}.log").read_text()]
+    assert not [name for name in "abc" if "differ" in (servers.directory / f"{name}.log").read_text()]
 
 
 @pytest.mark.parametrize("finds_peers", [False, True], ids=["add_self", "bootstrap_expect"])

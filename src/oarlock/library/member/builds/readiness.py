@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 
 from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_gate import describe
@@ -19,6 +20,8 @@ _CONNECT_SECONDS = 2.0
 """For how long after this member's start a member that is not connected may still turn out to be running."""
 _OUTAGE_SECONDS = 1.0
 """A shorter outage may only mean that a report is on its way."""
+_LOG_SECONDS = 5.0
+"""An outage is logged once its cause has stayed the same for this long."""
 _ACCEPT = (
     "If that is impossible, `oarlock replica accept-build DATA_DIR` executes the latest commands again "
     "with the new build, which may change their effects"
@@ -36,24 +39,24 @@ class Readiness:
         self._roster, self._runtime = roster, roster.runtime
         self._clock = asyncio.get_running_loop().time
         self._started_at = self._served_at = self._clock()
-        self._logged = ""
+        self._outage, self._log_at = "", math.inf
         self.was_ready = False
 
     def update(self) -> None:
         """Draw the conclusions from a `Roster.update`."""
         roster, runtime = self._roster, self._runtime
         if not (outage := self.outage()):
-            self._served_at, self._logged = self._clock(), ""
+            self._served_at = self._clock()
             if not self.was_ready and runtime.leader_id and runtime.startup.is_finished(Step.PROMOTION):
                 is_current = roster.own.condition is Condition.CURRENT
                 self.was_ready = is_current if roster.is_in_force else not self._start_problem()
-        elif (
-            outage != self._logged
-            and self._is_outage_lasting
-            and runtime.leader_id
-            and not roster.is_in_force
-        ):
-            self._logged = outage
+        self._log_if_lasting(outage if runtime.leader_id and not roster.is_in_force else "")
+
+    def _log_if_lasting(self, outage: str) -> None:
+        if outage != self._outage:
+            self._outage, self._log_at = outage, self._clock() + _LOG_SECONDS
+        elif outage and self._clock() >= self._log_at:
+            self._log_at = math.inf
             _log.error("%s", outage)
 
     @property

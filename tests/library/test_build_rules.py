@@ -1,0 +1,53 @@
+"""The decisions about builds that `tests/model/builds.py` does not depend on."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from oarlock.library.consistency import build_rules as rules
+from oarlock.library.consistency.build_rules import Condition, Report
+from oarlock.machine.built_in.tenure import Tenure
+from oarlock.raft.types import Configuration
+
+THREE, TENURE = Configuration(voters=(1, 2, 3)), Tenure(1, "A")
+OLD = Report("A", Condition.CURRENT, TENURE, 20, offer=5)
+NEW = Report("B", Condition.STANDING_BY, TENURE, 10, awaits=TENURE)
+
+
+@pytest.mark.parametrize(
+    ("second", "switches"),
+    [
+        ({2: NEW}, True),
+        ({4: NEW}, False),
+        ({2: replace(NEW, condition=Condition.FAULTY)}, False),
+        ({2: replace(NEW, leaving=(2,))}, False),
+    ],
+    ids=["voter", "learner", "unreadable snapshot", "stopping"],
+)
+def test_only_a_sound_voter_that_stays_counts_for_a_switch(second, switches) -> None:
+    expected = Tenure(2, "B") if switches else None
+    assert rules.next_tenure(THREE, TENURE, {1: NEW, 3: OLD} | second) == expected
+
+
+def test_a_member_that_completes_or_may_complete_the_majority_needs_the_state() -> None:
+    assert not rules.needs_state(THREE, "B", {1: NEW, 2: OLD, 3: OLD}, [])
+    assert rules.needs_state(THREE, "B", {1: NEW, 2: NEW, 3: OLD}, [])
+    assert rules.needs_state(THREE, "B", {1: NEW, 3: OLD}, [2])
+
+
+def test_the_last_old_member_stays_until_the_new_ones_have_the_state() -> None:
+    leaving = replace(OLD, leaving=(3,))
+    switched = replace(leaving, tenure=Tenure(2, "B"), offer=0)
+    offering, loaded = replace(switched, offer=20), Report("B", Condition.CURRENT, switched.tenure, 20)
+    for first, last in ((NEW, leaving), (NEW, switched), (NEW, offering), (loaded, offering)):
+        assert not rules.may_leave(THREE, {1: first, 2: NEW, 3: last})
+    assert rules.may_leave(THREE, {1: loaded, 2: loaded, 3: offering})
+
+
+def test_an_operator_can_only_accept_what_no_running_member_can_execute() -> None:
+    ahead = replace(NEW, applied=15)
+    assert rules.accepting_tenure(THREE, TENURE, {1: ahead, 2: NEW}) == Tenure(2, "B", accepted_by=1)
+    assert rules.accepting_tenure(THREE, TENURE, {1: ahead}) is None
+    starting = replace(OLD, condition=Condition.BEHIND)
+    assert rules.accepting_tenure(THREE, TENURE, {1: ahead, 2: NEW, 3: starting}) is None
