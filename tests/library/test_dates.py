@@ -43,6 +43,8 @@ def date_of(directory: Path, index: int) -> Date:
         pytest.param(ON_TIME | {19: 1077, 80: 1080}, (1015, 1015), id="corrected by a later command"),
         pytest.param(ON_TIME | {19: 1077, 20: 5020, 30: 5030}, (1015, 1073), id="missed before an outage"),
         pytest.param(ON_TIME | {10: 5010, 19: 5019}, (5015, 5015), id="after an outage of all members"),
+        pytest.param(ON_TIME | {19: 1077, 29: 1087}, (1015, 1073), id="its return has ended an outage"),
+        pytest.param(ON_TIME | {19: 1019, 20: 1010}, (1005, 1015), id="the wall clock was set back"),
         pytest.param({19: 1077}, (-math.inf, 1073), id="before it has joined"),
         pytest.param(ON_TIME, (1015, math.inf), id="not applied"),
     ],
@@ -57,6 +59,14 @@ def test_a_follower_knows_the_bounds_of_a_date(
 def test_a_leader_knows_the_date_even_if_it_applies_late(tmp_path: Path) -> None:
     record(tmp_path, {19: 1077}, age=58)
     assert date_of(tmp_path, 15) == (1015, 1015)
+
+
+def test_a_new_leader_does_not_vouch_for_the_commands_of_an_earlier_term(tmp_path: Path) -> None:
+    with closing(ChecksumFiles(tmp_path, 7, 14)) as files:
+        for index, term, age in ((15, 1, None), (16, 2, 0.0)):
+            files.note_date([Command(index, term, b"", None, 1000 * index)], 1058 + index, age)
+            files.add_results(index, bytes(SUM_BYTES))
+    assert [date_of(tmp_path, 15), date_of(tmp_path, 16)] == [(-math.inf, 1073), (1074, 1074)]
 
 
 def test_dates_and_epochs_outlive_the_first_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

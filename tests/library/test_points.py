@@ -90,6 +90,17 @@ def test_a_time_is_resolved_to_an_index_which_is_shown(
     assert "other members may have later commands" in caplog.text
 
 
+def test_a_time_that_the_clock_has_shown_twice_is_refused(member: Make, data: Path, clock: WallClock) -> None:
+    with member(Store()) as replica:
+        add(replica, 1)
+        twice = clock.skip_an_hour()
+        replica.submit(Store.wipe, "")
+        clock.ahead = 0
+        add(replica, 2)
+    with pytest.raises(oarlock.UsageError, match="its clock has jumped"):
+        rows_at(data, twice)
+
+
 @pytest.mark.parametrize("until", [0, "-1", "", "yesterday", "14:05", "12:zz", 1.8e9, datetime.min])
 def test_anything_else_is_refused_with_the_forms(tmp_path: Path, until: Any) -> None:
     with pytest.raises(oarlock.UsageError, match="give an index of at least 1, a marker"):

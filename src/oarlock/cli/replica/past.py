@@ -220,10 +220,8 @@ class MemberPast:
     def _report_late(self, entries: Iterable[Entry]) -> None:
         dates = {each.index: self._past.dates.bounds(each) for each in entries}
         if late := [index for index, date in dates.items() if date.earliest < date.latest < math.inf]:
-            click.echo(
-                f"Commands from index {min(late)} to {max(late)} may have run earlier than shown, if this "
-                "member was down or cut off then."
-            )
+            place = f"at index {late[0]}" if len(late) == 1 else f"from index {min(late)} to {max(late)}"
+            click.echo(f"Times {place} may be wrong if this member was down or cut off, or its clock jumped.")
 
     def _show(self, value: Any) -> str:
         """Describe an argument or a result. Named structures have their values and steps encoded."""

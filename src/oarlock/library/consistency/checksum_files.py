@@ -184,8 +184,8 @@ class ChecksumFiles:
     ) -> None:
         self._archive = archive
         self._offset: float | None = None
-        self._unconfirmed: tuple[int, int] | None = None
-        """The index and the cluster time at which `_offset` was measured, until it is known to be timely."""
+        self._steady_at: int | None = None
+        """The cluster time from which `_offset` counts as timely, or None once that is recorded."""
         self._epoch = 0
         self._repeated: dict[int, bytes] = {}
         """The records with which each new file begins, by their kind."""
@@ -224,13 +224,19 @@ class ChecksumFiles:
         if self._offset is None or abs(offset - self._offset) > DRIFT_SECONDS:
             self._offset = offset
             self._append(_record(_OFFSET, max(commands[0].index, self._last + 1), _SECONDS.pack(offset)))
-            # The cluster clock has stood still between two terms.
-            self._unconfirmed = next(each.index for each in commands if each.term == last.term), last.time
-        if self._unconfirmed is not None:
-            index, time = self._unconfirmed
-            if age is not None or last.time - time >= _STEADY_MILLISECONDS:
-                self._unconfirmed = None
-                self._repeat(_TIMELY_OFFSET, index, _SECONDS.pack(self._offset))
+            self._steady_at = last.time + _STEADY_MILLISECONDS
+        if (steady_at := self._steady_at) is None:
+            return
+        # Earlier commands stay in doubt. If this member's return has ended an outage, the cluster clock has
+        # stood still meanwhile, so that the entries which it had missed seem to have the same offset.
+        if age is not None:
+            first = next(each for each in commands if each.term == last.term)
+        elif last.time >= steady_at:
+            first = next(each for each in commands if each.time >= steady_at)
+        else:
+            return
+        self._steady_at = None
+        self._repeat(_TIMELY_OFFSET, first.index, _SECONDS.pack(self._offset))
 
     def note_epoch(self, first: int, epoch: int) -> None:
         """Record the number of the epoch in which a batch has ended that starts at index `first`."""

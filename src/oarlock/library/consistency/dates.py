@@ -45,4 +45,7 @@ class Dates:
             latest = math.inf
         place = bisect_right(self._lower_bounds, entry.index, key=itemgetter(0))
         earliest = entry.time / 1000 + self._lower_bounds[place - 1][1] if place else -math.inf
-        return Date(latest if latest - earliest <= DRIFT_SECONDS else earliest, latest)
+        if abs(latest - earliest) <= DRIFT_SECONDS:
+            return Date(latest, latest)
+        # The bounds cross if the wall clock was set back, and either of its readings may be the right one.
+        return Date(min(earliest, latest), max(earliest, latest))

@@ -121,8 +121,8 @@ def _index_at(past: Past, time: float) -> int:
     found, shown = boundary_at(past, time), moment(math.floor(time))
     if found.possible > found.certain:
         raise UsageError(
-            f"{past.data_dir}: {describe_doubt(found, time)}. Use a member that was running then, preferably "
-            "the leader, or choose an index with `oarlock inspect`"
+            f"{past.data_dir}: {describe_doubt(found, time)}. Use the member that was the leader then, "
+            "or choose an index with `oarlock inspect`"
         )
     if not found.certain:
         raise UsageError(
@@ -142,13 +142,15 @@ def describe_doubt(boundary: Boundary, time: float) -> str:
     start = f"from index {boundary.certain + 1}" if boundary.certain else "up"
     return (
         f"the member may have missed the entries {start} to index {boundary.possible} when they were "
-        f"written, so it cannot tell which of them ran by {moment(math.floor(time))}"
+        f"written, or its clock has jumped, so it cannot tell which of them ran by "
+        f"{moment(math.floor(time))}"
     )
 
 
 def boundary_at(past: Past, time: float) -> Boundary:
     """Find a Unix time among the committed commands."""
     certain = possible = previous = 0
+    has_passed = False
     for entry in past.entries():
         if entry.index > past.log.commit_index:
             break
@@ -160,7 +162,9 @@ def boundary_at(past: Past, time: float) -> Boundary:
             if date.earliest > time:
                 return Boundary(certain, possible, is_at_end=False)
             possible = entry.index
-            if date.latest <= time:
+            # A clock that was set back dates later commands before the time again, which proves nothing.
+            has_passed |= time < date.latest < math.inf
+            if date.latest <= time and not has_passed:
                 certain = entry.index
     if (newest := max(past.snapshots, default=0)) > previous > 0:  # Another member has sent it.
         possible = newest
