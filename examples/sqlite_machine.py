@@ -1,5 +1,7 @@
 """A replicated SQLite database: a `Machine` that keeps its state on disk.
 
+This shows the interface for a storage engine of your own. Applications use `oarlock.SqliteMachine` instead.
+
 A command is a transaction: a JSON list of statements with their parameters. Run one member with::
 
     python examples/sqlite_machine.py

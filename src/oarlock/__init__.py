@@ -83,6 +83,7 @@ if TYPE_CHECKING:
     from oarlock.node.force_new_cluster import RecoveredMember, Survivor, recover
     from oarlock.runtime.settings import RuntimeLimits, SnapshotPolicy
     from oarlock.runtime.status import Status
+    from oarlock.sqlite.machine import SqliteMachine
     from oarlock.tls import Certificates
 else:
     export_lazily(
@@ -120,6 +121,7 @@ else:
             ".node.force_new_cluster": "RecoveredMember Survivor recover",
             ".runtime.settings": "RuntimeLimits SnapshotPolicy",
             ".runtime.status": "Status",
+            ".sqlite.machine": "SqliteMachine",
             ".tls": "Certificates",
         },
     )
@@ -184,6 +186,7 @@ __all__ = [
     "Session",
     "SessionExpired",
     "SnapshotPolicy",
+    "SqliteMachine",
     "StateChange",
     "StateMachine",
     "Status",

@@ -36,6 +36,39 @@ class CommandRunner(Protocol):
     inside: bool
 
 
+class Transactional:
+    """What this package knows of a `SqliteMachine`, whose commands need a transaction even in a unit test."""
+
+    __slots__ = ()
+
+    def __oarlock_backend__(self) -> Any:
+        """Return a new `Backend` for this object."""
+        raise NotImplementedError
+
+    def __oarlock_in_transaction__(self) -> bool:
+        """Whether the calling thread runs one of this object's commands or upgrades."""
+        raise NotImplementedError
+
+    def __oarlock_call__(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Run a command that was called directly, and undo it if it raises."""
+        raise NotImplementedError
+
+
+def nested_database_error(cls: type) -> UsageError:
+    return UsageError(
+        f"{cls.__name__} cannot be a part of another state machine, whose snapshots would lack the database: "
+        "give it to the Replica itself"
+    )
+
+
+def check_no_database_inside(machines: Sequence[object]) -> None:
+    """Raise `UsageError` if an attribute of a state machine is a `SqliteMachine`."""
+    for machine in machines:
+        for cls in map(type, getattr(machine, "__dict__", {}).values()):
+            if issubclass(cls, Transactional):
+                raise nested_database_error(cls)
+
+
 _runners: list[weakref.ref[Any]] = []
 """The `CommandRunner` of each replicated state machine.
 
@@ -69,6 +102,10 @@ class GuardedCommand:
     def __get__(self, machine: Any, owner: type | None = None) -> Callable[..., Any]:
         if machine is None:
             return self.function
+        if issubclass(type(machine), Transactional):
+            is_replicated = any(getattr(each(), "machine", None) is machine for each in _runners)
+            is_refused = is_replicated and not machine.__oarlock_in_transaction__()
+            return types.MethodType(self._refuse if is_refused else self._transaction, machine)
         for each in _runners:
             runner = each()
             if runner is None or runner.inside:
@@ -78,6 +115,16 @@ class GuardedCommand:
             if any(part is machine for part in runner.parts):
                 return types.MethodType(self._refuse_part, machine)
         return types.MethodType(self.function if current_loans.get() else self._outermost, machine)
+
+    @cached_property
+    def _transaction(self) -> Callable[..., Any]:
+        """The function that stands in for the command of a `Transactional`."""
+
+        @functools.wraps(self.function)
+        def call(machine: Transactional, /, *args: Any, **kwargs: Any) -> Any:
+            return machine.__oarlock_call__(self.function, *args, **kwargs)
+
+        return call
 
     @cached_property
     def _refuse(self) -> Callable[..., None]:

@@ -59,4 +59,6 @@ async def _watch_period(runtime: Runtime, on_starved: OnStarved) -> None:
 
 def _cause(before: ThreadUsage, after: ThreadUsage, delay: float) -> Cause:
     cause = cause_of_pause(before.at, after.at)
-    return "threads" if cause == "application" and has_waited_for_gil(before, after, delay) else cause
+    # A command that uses SQLite gives up the GIL for every row, and then waits for it.
+    may_have_waited = cause in ("application", "command")
+    return "threads" if may_have_waited and has_waited_for_gil(before, after, delay) else cause

@@ -57,6 +57,9 @@ def identify(adapter: MachineAdapter) -> Code:
         commands["apply"] = reach.checksum(served.apply, None)
     others = [type(each).__init__ for each in machines] + [each for _, each in adapter.commands.upgrades]
     python = f"{platform.python_implementation()} {'.'.join(platform.python_version_tuple()[:2])}"
+    if engine := adapter.backend.engine:  # Like another Python, it gives every command another checksum.
+        python += f" with {engine}"
+        commands = {name: crc32(engine.encode(), each) for name, each in commands.items()}
     whole = (
         sources := code_of(source_files(adapter)),
         commands,

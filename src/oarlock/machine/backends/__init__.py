@@ -1,1 +1,4 @@
-"""The state backends of the dispatcher: `objects` for a `StateMachine`, and `bytes` for a `Machine`."""
+"""The state backends of the dispatcher: `objects` for a `StateMachine`, and `bytes` for a `Machine`.
+
+That of a `SqliteMachine` uses files, and so is in `oarlock.sqlite`.
+"""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
 from oarlock.machine.built_in.extensions import Extensions
@@ -17,6 +17,10 @@ from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable, StateSums
 
 T = TypeVar("T")
+Dispatch = Callable[[Sequence[Command], int], list[Any]]
+"""Applies entries, like `Machine.apply`. An index of 0 leaves the applied index as it is."""
+Upgrades = Sequence[tuple[int, Callable[[], Any]]]
+"""Upgrade methods in the order in which they run, each with its version."""
 
 
 class Backend(ABC):
@@ -28,6 +32,10 @@ class Backend(ABC):
         lowest_level: The feature level at which Oarlock 0.2 can apply the log.
         stage: If set, it is called with each command of the application before its method runs. It may raise
             `TakesLong`, and the command is then dispatched again.
+        may_take_long: Whether `apply` may raise `TakesLong`.
+        has_transactions: Whether the state is a database, in which a failed command leaves no changes.
+            Commands then run through `transact`, and upgrades through `migrate`.
+        engine: The name and version of what executes the commands besides Python, or "".
         is_derived: Whether `snapshot` and `restore` are derived from annotations.
         has_anchors: Whether a cache or a helper refers to an object of the state.
         no_snapshots: Why they could not be derived for a class that has neither, or "".
@@ -39,6 +47,9 @@ class Backend(ABC):
 
     lowest_level: int = Since.BUILT_INS
     stage: Callable[[Command, list[Any]], None] | None = None
+    may_take_long = False
+    has_transactions = False
+    engine = ""
     is_derived = False
     has_anchors = False
     no_snapshots = ""
@@ -73,6 +84,27 @@ class Backend(ABC):
     @abstractmethod
     def has_sums(self) -> bool:
         """Whether checksums of the state can be computed as a snapshot would restore it."""
+
+    def open(self, data_dir: str | None, *, is_new: bool) -> None:  # noqa: B027
+        """Note the member's data directory, once it is locked. Raises `StorageError` or `UsageError`."""
+
+    def check_directory(self, data_dir: str) -> None:  # noqa: B027
+        """Raise `IncompatibleCode` if the log in a data directory began with another initial state."""
+
+    def apply(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        """Pass entries to the dispatcher, and return their results."""
+        return dispatch(commands, applied_index)
+
+    def transact(self, method: Callable[..., T], *arguments: Any) -> T:
+        """Call a command's method, and undo its changes if it raises."""
+        raise NotImplementedError
+
+    def migrate(self, upgrades: Upgrades, index: int) -> None:
+        """Run upgrades. This may raise `TakesLong`, and the switch at `index` is then dispatched again."""
+        raise NotImplementedError
+
+    def check_storage(self) -> None:  # noqa: B027
+        """Raise `DiskFailure` if this member's disk, and not the command, has caused a failure."""
 
     def read(self, query: Callable[[], T]) -> T:
         """Run a query."""

@@ -26,6 +26,7 @@ _calls = msgspec.msgpack.Decoder(Call)
 CAUSES = """\
 The result of a command must depend only on the state and its arguments. The most common mistakes:
   - the order of a set, or of something made from one: sort it
+  - the order of rows in SQL, which storm reverses on some members: add ORDER BY
   - the clock, random numbers, uuid, id(), the hash() of a string, the process or its machine:
     let the caller determine the value, and pass it as an argument
   - something outside the object: a global variable, a class attribute or a default argument that is

@@ -17,6 +17,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import closing
 from typing import Any
 
 import msgspec
@@ -174,7 +175,8 @@ def _example(make: Any) -> Any:
         raise UsageError(
             f"give storm a class of state machines, or a function that makes one, not {show(make)}"
         )
-    MachineAdapter(made).close()
+    with closing(MachineAdapter(made)) as adapter:
+        adapter.backend.open(None, is_new=True)
     return made
 
 

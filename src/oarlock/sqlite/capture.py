@@ -1,0 +1,117 @@
+"""`DatabaseCapture`: the database at one log index, which a worker thread reads while commands continue.
+
+A read transaction keeps that state. SQLite's WAL grows with every command for as long as one is open. So the
+thread first copies the database at full speed, and then does the slow work on the copy. All long steps run
+inside SQLite, without the GIL.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sqlite3
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from tempfile import mkdtemp
+
+from oarlock.machine.ports import CaptureFailed
+from oarlock.machine.snapshots.state_sums import StateSums
+from oarlock.sqlite.checksums import add_checksums
+from oarlock.sqlite.connection import connect
+from oarlock.sqlite.resources import Resources
+from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
+
+_CHUNK_BYTES = 1 << 20
+_STEP_PAGES = 4096
+"""How many pages are copied before the thread looks whether the capture is still wanted."""
+
+
+class DatabaseCapture:
+    """Implements `Capture` and `Checkable`. It can be read once. All methods raise `CaptureFailed`.
+
+    Args:
+        head: What precedes the database in a snapshot.
+
+    Attributes:
+        disk_bytes: The room that is needed for the copy, and for a snapshot or the scratch table of the
+            checksums.
+    """
+
+    omissions = ()
+    verified = True
+
+    def __init__(self, source: WorkingCopy, head: bytes = b"") -> None:
+        self._source, self._head = source, head
+        self._is_closed = False
+        with self._reporting(), ExitStack() as held:
+            self._reader = reader = held.enter_context(closing(connect(source.path)))
+            reader.execute("begin")
+            [(pages,)] = reader.execute("pragma page_count")
+            [(page_bytes,)] = reader.execute("pragma page_size")
+            self.disk_bytes = 2 * pages * page_bytes
+            source.holds.add(reader)
+            held.callback(source.holds.discard, reader)
+            self._held = Resources(held.pop_all())
+
+    def chunks(self) -> Iterator[bytes]:
+        with self._copied() as path:
+            _check_pages(path)
+            yield self._head
+            with path.open("rb") as file:
+                while chunk := file.read(_CHUNK_BYTES):
+                    self._check_open()
+                    yield chunk
+
+    def add_checksums(self, sums: StateSums) -> Iterator[None]:
+        with self._copied() as path, closing(connect(path)) as copy:
+            yield from add_checksums(copy, sums)
+
+    def copy_to(self, path: Path) -> None:
+        """Write the state to a new file, as a database that needs no other files. Blocks."""
+        if (held := self._held.take()) is None:
+            raise CaptureFailed("the capture was abandoned")
+        with self._reporting(), held:
+            with closing(connect(path)) as copy:
+                self._reader.backup(copy, pages=_STEP_PAGES, progress=lambda *_: self._check_open())
+            with closing(connect(path)) as copy:
+                copy.execute("pragma journal_mode = delete")
+            self._reader.execute("rollback")
+            self._reader.execute("pragma wal_checkpoint(passive)")  # Otherwise, the next command has to.
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._held.release()
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise CaptureFailed("the capture was abandoned")
+
+    @contextmanager
+    def _copied(self) -> Iterator[Path]:
+        parent = self._source.path.parent.parent
+        with self._reporting():
+            # All members compute checksums at once. If that filled their disks, all of them would stop.
+            if shutil.disk_usage(parent).free < self.disk_bytes:
+                raise OSError("the disk needs free space of twice the database's size")
+            path = Path(mkdtemp(prefix=PREFIX, dir=parent), "copy.db")
+            try:
+                self.copy_to(path)
+                yield path
+            finally:
+                shutil.rmtree(path.parent, ignore_errors=True)
+
+    @contextmanager
+    def _reporting(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, sqlite3.Error) as error:
+            raise CaptureFailed(f"cannot copy {self._source.path}: {error}") from error
+
+
+def _check_pages(path: Path) -> None:
+    """Keep a damaged database out of a snapshot, which would replace the log that can still rebuild it."""
+    with closing(connect(path)) as copy:
+        copy.execute("pragma ignore_check_constraints = on")
+        finding = copy.execute("pragma quick_check(1)").fetchone()[0]
+    if finding != "ok":
+        raise sqlite3.DatabaseError(f"it is damaged ({finding!r}): restart the member, which rebuilds it")

@@ -1,0 +1,209 @@
+"""`Connection`: runs the application's statements, and tells their errors from those of this member.
+
+An error of the statement, such as a violated constraint, happens on every member, and the application may
+catch it. An error of the disk does not. It is remembered, so that catching it changes nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from pathlib import Path
+from typing import Any, Self, TypeVar
+from weakref import WeakSet
+
+from oarlock.errors import DiskFailure, UsageError
+from oarlock.sqlite.rules import Rules
+
+T = TypeVar("T")
+
+_ERRORS_OF_STATEMENTS = {
+    sqlite3.SQLITE_ERROR,
+    sqlite3.SQLITE_ABORT,
+    sqlite3.SQLITE_LOCKED,
+    sqlite3.SQLITE_TOOBIG,
+    sqlite3.SQLITE_CONSTRAINT,
+    sqlite3.SQLITE_MISMATCH,
+    sqlite3.SQLITE_MISUSE,
+    sqlite3.SQLITE_RANGE,
+}
+_CACHE_KIB = 16 << 10
+"""The page cache of a connection, and the memory in which it sorts."""
+
+
+def connect(path: Path) -> sqlite3.Connection:
+    """Open a database that is never synced, with the same settings on every build of SQLite."""
+    connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+    try:
+        connection.executescript(f"""
+            pragma synchronous = off;
+            pragma mmap_size = 0;
+            pragma secure_delete = on;
+            pragma trusted_schema = on;
+            pragma recursive_triggers = off;
+            pragma temp_store = {"file" if _has_temporary_directory() else "memory"};
+        """)
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def _has_temporary_directory() -> bool:
+    """Whether SQLite finds a place for large sorts, which a container with a read-only root may lack."""
+    places = [os.environ.get(name, "") for name in ("SQLITE_TMPDIR", "TMPDIR")] + ["/var/tmp", "/tmp", "."]
+    return any(os.access(place, os.W_OK | os.X_OK) for place in places)
+
+
+def code_of(error: BaseException) -> int:
+    """Return SQLite's primary result code. The errors that `sqlite3` raises by itself count as generic."""
+    return getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
+
+
+def disk_failure(path: Path, error: BaseException) -> DiskFailure:
+    """Describe a local error. It is never `DiskFull`, after which the runtime would repeat a whole batch."""
+    failure = DiskFailure(
+        f"{path}: the SQLite database has failed: {str(error) or type(error).__name__}. Check this disk, and "
+        "that of TMPDIR, for free space and for errors. A restart rebuilds the database from the log"
+    )
+    failure.__cause__ = error
+    return failure
+
+
+class Connection:
+    """A connection with `Rules`, either for commands or for queries. One thread at a time may use it.
+
+    Attributes:
+        failure: The local error after which every statement fails.
+        rolled_back_by: The error with which SQLite has ended the transaction, as for INSERT OR ROLLBACK.
+            Further statements fail, because each would be committed on its own.
+    """
+
+    def __init__(self, path: Path, *, writes: bool) -> None:
+        self._path, self._writes = path, writes
+        self.failure: DiskFailure | None = None
+        self.rolled_back_by: str | None = None
+        self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
+        self._rules = Rules()
+        self.raw = connect(path)
+        self.raw.set_authorizer(self._rules.authorize)
+        self.run(f"pragma cache_size = -{_CACHE_KIB}")
+        if writes:
+            self._rules.override_functions(self.raw)
+        else:
+            self.run("pragma query_only = on")
+
+    def run(self, sql: str) -> list[Any]:
+        """Run a statement of Oarlock's own, and return its rows."""
+        self._rules.is_suspended = True
+        try:
+            # The authorizer does not see cached statements. The comment keeps the application's own COMMIT
+            # from finding this one in the cache.
+            return self.raw.execute(f"{sql} -- oarlock").fetchall()
+        except (sqlite3.Error, MemoryError) as error:
+            self._examine(error)
+            raise
+        finally:
+            self._rules.is_suspended = False
+
+    def execute(self, sql: str, parameters: Any, *, at_once: bool = False) -> Cursor:
+        """Run a statement of the application. Its rows are read on demand, unless `at_once` is true."""
+        cursor = self._call(self.raw.execute, sql, parameters)
+        if cursor.description is None:
+            return Cursor(cursor, ())
+        # An unfinished write would prevent the savepoint of a nested command.
+        if at_once or "returning" in sql.lower():
+            return Cursor(cursor, self._call(cursor.fetchall))
+        self._cursors.add(cursor)
+        return Cursor(cursor, iter(lambda: self._call(cursor.fetchone), None))
+
+    def executemany(self, sql: str, rows: Iterable[Any]) -> Cursor:
+        return Cursor(self._call(self.raw.executemany, sql, self._while_usable(rows)), ())
+
+    def _while_usable(self, rows: Iterable[T]) -> Iterator[T]:
+        for row in rows:
+            self.check()  # A generator may have run statements of its own.
+            yield row
+
+    def check(self) -> None:
+        """Raise if the application has caught an error from which it cannot recover."""
+        if self.failure is not None:
+            raise self.failure
+        if self.rolled_back_by is not None:
+            raise UsageError(
+                f"SQLite has rolled the whole command back ({self.rolled_back_by}): to continue after this "
+                "error, use ABORT instead of ROLLBACK"
+            )
+
+    def _call(self, function: Callable[..., T], *arguments: Any) -> T:
+        self.check()
+        self._rules.error = None
+        try:
+            return function(*arguments)
+        except (sqlite3.Error, MemoryError) as error:
+            if self._writes and not self.raw.in_transaction:
+                self.rolled_back_by = str(error)
+            self._examine(error)
+            raise
+
+    def _examine(self, error: Exception) -> None:
+        """Raise another exception if an error is a refusal, or is local to this member."""
+        cause, self._rules.error = self._rules.error or error, None
+        if isinstance(cause, UsageError):
+            raise cause from None
+        if code_of(cause) == sqlite3.SQLITE_READONLY and not self._writes:
+            raise UsageError(
+                "only a command can change the database: mark the method with @oarlock.command, or put "
+                "initial rows into `schema`"
+            ) from None
+        if not isinstance(cause, sqlite3.Error) or code_of(cause) not in _ERRORS_OF_STATEMENTS:
+            self.failure = self.failure or disk_failure(self._path, cause)
+            raise self.failure
+
+    def close_cursors(self) -> None:
+        """End the unfinished statements, which would keep this connection at an old state."""
+        while self._cursors:
+            self._cursors.pop().close()
+
+    def close(self) -> None:
+        self.raw.close()
+        self._rules.close()
+
+
+class Cursor:
+    """The result of a statement. Its rows are tuples, and can be read until the command or query ends.
+
+    Attributes:
+        rowcount: How many rows an INSERT, UPDATE or DELETE has changed; otherwise -1.
+        lastrowid: The rowid of the last row that this command has inserted, or 0. It is None if the statement
+            has changed nothing, like an ignored insert. For an upsert, use RETURNING.
+        description: The columns, as in `sqlite3`.
+    """
+
+    __slots__ = ("_rows", "description", "lastrowid", "rowcount")
+
+    def __init__(self, cursor: sqlite3.Cursor, rows: Iterable[Any]) -> None:
+        self._rows = iter(rows)
+        self.description = cursor.description
+        self.rowcount = cursor.rowcount
+        self.lastrowid = cursor.lastrowid if self.rowcount else None
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        return next(self._rows)
+
+    def fetchone(self) -> Any:
+        """Return the next row, or None."""
+        return next(self._rows, None)
+
+    def fetchmany(self, size: int = 1) -> list[Any]:
+        """Return up to `size` further rows."""
+        return list(islice(self._rows, size))
+
+    def fetchall(self) -> list[Any]:
+        """Return the remaining rows."""
+        return list(self._rows)

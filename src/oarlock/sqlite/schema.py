@@ -1,0 +1,71 @@
+"""Reads the `schema` of a class and the tables of a database, and refuses an edited schema."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator
+from itertools import zip_longest
+from typing import Any, NamedTuple
+
+from oarlock.errors import IncompatibleCode
+
+_TOKEN = re.compile(
+    r"""--[^\n]* | /\*.*?(?:\*/|\Z) | (?:'[^']*')+ | (?:"[^"]*")+ | `[^`]*` | \[[^]]*] | \w+ | [^\s\ufeff]""",
+    re.VERBOSE | re.DOTALL,
+)
+_SHOWN_TOKENS = 6
+
+
+def statements_in(schema: str) -> Iterator[str]:
+    """Split a script at those semicolons that end a statement."""
+    start = 0
+    for token in _TOKEN.finditer(schema):
+        if token[0] == ";" and sqlite3.complete_statement(schema[start : token.end()]):
+            yield schema[start : token.end()]
+            start = token.end()
+    yield schema[start:]
+
+
+def tokens_of(schema: str) -> list[str]:
+    """Return a script without its layout, comments and semicolons."""
+    return [each for each in _TOKEN.findall(schema) if not each.startswith(("--", "/*", ";"))]
+
+
+def check_unedited(label: str, schema: str, original: str) -> None:
+    """Raise `IncompatibleCode` unless a class has the schema with which its data was created."""
+    ours, theirs = tokens_of(schema), tokens_of(original)
+    for place, (new, old) in enumerate(zip_longest(ours, theirs)):
+        if new != old:
+            around = slice(max(place - _SHOWN_TOKENS, 0), place + _SHOWN_TOKENS)
+            raise IncompatibleCode(
+                f"{label}.schema was edited: it has {' '.join(ours[around])!r:.200}, but the data was "
+                f"created with {' '.join(theirs[around])!r:.200}. Restore the schema, raise the class's "
+                "version, and change the tables in a method with @oarlock.upgrade"
+            )
+
+
+def quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+class Table(NamedTuple):
+    """A table of a database."""
+
+    name: str
+    columns: list[str]
+    """The names of the columns that are not generated."""
+    rowid: str | None
+    """A name of the rowid that no column hides; None if there is none."""
+
+
+def tables_of(run: Callable[[str], Iterable[Any]]) -> list[Table]:
+    """Return the tables of a database by name, including the counters of AUTOINCREMENT."""
+    tables = []
+    for _, name, kind, _, is_without_rowid, *_ in sorted(run("pragma main.table_list")):
+        if kind == "table" and name != "sqlite_schema":
+            hidden = {each[1]: each[6] for each in run(f"pragma main.table_xinfo({quoted(name)})")}
+            aliases = {"rowid", "_rowid_", "oid"}.difference(map(str.lower, hidden))
+            rowid = None if is_without_rowid else min(aliases, default=None)
+            tables.append(Table(name, [each for each in hidden if not hidden[each]], rowid))
+    return tables

@@ -1,0 +1,135 @@
+"""`Store`: creates and replaces the working copy of one `SqliteMachine`.
+
+A member keeps it in `sqlite/` of its data directory. Only the file `schema.sql` there outlasts a restart: it
+says with which schema the log was applied, even if there is no snapshot yet. Without a data directory, the
+working copy is temporary. It is created on first use, so a client's instance has none.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sqlite3
+from collections.abc import Iterable
+from pathlib import Path
+
+from oarlock.errors import Stopped, UsageError
+from oarlock.host.durability import sync, sync_directory
+from oarlock.sqlite.connection import disk_failure
+from oarlock.sqlite.schema import check_unedited, statements_in
+from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
+
+_DIRECTORY, _SCHEMA = "sqlite", "schema.sql"
+_OLDEST_SQLITE = (3, 37)
+"""The first release with `pragma table_list`."""
+
+
+class Store:
+    """Holds the current working copy. Its methods can raise `DiskFailure`.
+
+    Attributes:
+        existing: The working copy, if it has been created.
+        is_used: Whether a command, an upgrade or a snapshot may have changed the initial state.
+        reverses_rows: Whether commands get rows in the opposite order where SQL promises none.
+    """
+
+    def __init__(self, label: str, schema: str) -> None:
+        self.label, self.schema = label, schema
+        self.existing: WorkingCopy | None = None
+        self.is_used = self.reverses_rows = self._is_closed = self._has_member = False
+        self._directory: Path | None = None
+
+    @property
+    def copy(self) -> WorkingCopy:
+        """The working copy. Raises `UsageError` if the schema is invalid."""
+        if self.existing is None:
+            self.existing = self._create_initial()
+        return self.existing
+
+    def check_directory(self, data_dir: Path) -> None:
+        """Raise `IncompatibleCode` if a member has applied its log with another schema."""
+        path = data_dir / _DIRECTORY / _SCHEMA
+        try:
+            if path.exists():
+                check_unedited(self.label, self.schema, path.read_bytes().decode(errors="replace"))
+        except OSError as error:
+            raise disk_failure(path, error) from error
+
+    def open(self, data_dir: Path | None, *, is_new: bool) -> None:
+        """Begin with the initial state, in a data directory that the caller has locked."""
+        self._has_member = True
+        self.replace(None)
+        if data_dir is not None:
+            self._directory = directory = data_dir / _DIRECTORY
+            try:
+                directory.mkdir(exist_ok=True)
+                for abandoned in directory.glob(f"{PREFIX}*"):
+                    shutil.rmtree(abandoned, ignore_errors=True)
+                if is_new:
+                    (directory / _SCHEMA).unlink(missing_ok=True)
+            except OSError as error:
+                raise disk_failure(directory, error) from error
+            self.check_directory(data_dir)
+        self.is_used = False
+        self.existing = self._create_initial()
+
+    def mark_used(self) -> None:
+        """Record the schema, which can be corrected until data depends on it."""
+        if self._directory is not None and not self.is_used:
+            path = self._directory / _SCHEMA
+            try:
+                if not path.exists():
+                    _write_durably(path, self.schema.encode())
+            except OSError as error:
+                raise disk_failure(path, error) from error
+        self.is_used = True
+
+    def load(self, chunks: Iterable[bytes]) -> WorkingCopy:
+        """Create a working copy from the bytes of a database, in any thread."""
+        if self._is_closed:
+            raise Stopped(f"the database of this {self.label} was closed with its replica")
+        if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
+            raise UsageError(
+                f"{self.label} needs SQLite 3.37 or later, but this Python has {sqlite3.sqlite_version}"
+            )
+        try:
+            copy = WorkingCopy(self._directory, chunks, has_member=self._has_member)
+        except (OSError, sqlite3.Error) as error:
+            raise disk_failure(self._directory or Path("TMPDIR"), error) from error
+        if self.reverses_rows:
+            copy.reverse_unordered_rows()
+        return copy
+
+    def _create_initial(self) -> WorkingCopy:
+        copy = self.load(())
+
+        def create() -> None:
+            for statement in statements_in(self.schema):
+                copy.execute(statement, ())
+
+        try:
+            copy.transact(create)
+        except (sqlite3.Error, UsageError) as error:
+            copy.close()
+            raise UsageError(f"{self.label}.schema is invalid: {error}") from None
+        return copy
+
+    def replace(self, copy: WorkingCopy | None) -> None:
+        """Delete the working copy, and continue with another one, or with the initial state."""
+        if self.existing is not None:
+            self.existing.close()
+        self.existing = copy
+
+    def close(self) -> None:
+        self._is_closed = True
+        self.replace(None)
+
+
+def _write_durably(path: Path, content: bytes) -> None:
+    temporary = path.with_suffix(".tmp")
+    with temporary.open("wb") as file:
+        file.write(content)
+        file.flush()
+        sync(file.fileno())
+    temporary.replace(path)
+    sync_directory(path.parent)
+    sync_directory(path.parent.parent)

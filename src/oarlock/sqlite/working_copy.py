@@ -1,0 +1,249 @@
+"""`WorkingCopy`: the database that commands change, and its transactions.
+
+Commands and queries have a connection each. The database is in WAL mode, so queries can see the old state
+while a thread migrates it, and a capture can keep one state while commands continue.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sqlite3
+import tempfile
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, TypeVar
+
+from oarlock.errors import DiskFailure, UsageError
+from oarlock.sqlite.connection import Connection, Cursor, code_of
+from oarlock.sqlite.resources import Resources
+from oarlock.sqlite.rules import PRIVATE
+from oarlock.sqlite.schema import quoted, tables_of
+
+T = TypeVar("T")
+
+PREFIX = "oarlock-sqlite-"
+"""How the name of each directory with a disposable database begins."""
+_ROWID_MAX = 2**63 - 1
+_CHECKPOINT_PAGES = 1000
+_WAL_BYTES = 16 << 20
+"""What SQLite's WAL file shrinks to after a large transaction."""
+
+
+class WorkingCopy:
+    """A database in a directory of its own, which is deleted when this object is closed or collected.
+
+    Args:
+        parent: Where to create that directory; None for the system's temporary directory.
+        chunks: The content of the file.
+        has_member: Whether a member will close it. Otherwise, it is also deleted when the process exits.
+
+    Attributes:
+        holds: The connections that keep an old state. Until they end, a checkpoint would only waste time.
+        failure: The local error after which the rows cannot be trusted.
+
+    Raises:
+        OSError, sqlite3.Error, DiskFailure: The database cannot be created.
+    """
+
+    def __init__(self, parent: Path | None, chunks: Iterable[bytes], *, has_member: bool) -> None:
+        self.holds: set[object] = set()
+        self._has_checkpoints: bool | None = None
+        self._writing, self._reading = threading.Lock(), threading.RLock()
+        self._writing_thread: int | None = None
+        self._reading_thread: int | None = None
+        self._rowid_check = (-1, "")
+        """A committed version of the schema, and the result of `_rowid_query` for it."""
+        with ExitStack() as opened:
+            self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), "state.db")
+            opened.callback(shutil.rmtree, self.path.parent, ignore_errors=True)
+            with self.path.open("wb") as file:
+                file.writelines(chunks)
+            self._writer = writer = Connection(self.path, writes=True)
+            opened.callback(writer.close)
+            if writer.run("pragma journal_mode = wal") != [("wal",)]:
+                raise OSError("this file system does not support SQLite's WAL mode")
+            writer.run(f"pragma journal_size_limit = {_WAL_BYTES}")
+            writer.run("pragma foreign_keys = on")
+            writer.run(f"attach ':memory:' as {PRIVATE}")
+            writer.run(f"create table {PRIVATE}.oarlock_reset (id integer primary key)")
+            self._reader = Connection(self.path, writes=False)
+            opened.callback(self._reader.close)
+            self._resources = Resources(opened.pop_all(), at_exit=not has_member)
+
+    @property
+    def failure(self) -> DiskFailure | None:
+        return self._writer.failure
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether the calling thread is inside a transaction."""
+        return self._writing_thread == threading.get_ident()
+
+    @property
+    def is_reading(self) -> bool:
+        """Whether the calling thread is inside a query."""
+        return self._reading_thread == threading.get_ident()
+
+    def reverse_unordered_rows(self) -> None:
+        self._writer.run("pragma reverse_unordered_selects = on")
+
+    def close(self) -> None:
+        if self._writing_thread is not None:
+            self._writer.failure = DiskFailure(f"{self.path}: the database was closed during a migration")
+            self._writer.raw.interrupt()
+        with self._writing, self._reading:
+            self._resources.release()
+
+    # ---- Statements and queries
+
+    def execute(self, sql: str, parameters: Any) -> Cursor:
+        if self.is_writing:
+            return self._writer.execute(sql, parameters)
+        if self.is_reading:
+            return self._reader.execute(sql, parameters)
+        return self.read(lambda: self._reader.execute(sql, parameters, at_once=True))
+
+    def executemany(self, sql: str, rows: Iterable[Any]) -> Cursor:
+        if self.is_writing:
+            return self._writer.executemany(sql, rows)
+        return self.read(lambda: self._reader.executemany(sql, rows))
+
+    def read(self, query: Callable[[], T]) -> T:
+        """Run a query. Raises `DiskFailure`, even if the query has caught it."""
+        if self.is_reading:
+            return query()
+        with self._reading:
+            self._reading_thread = threading.get_ident()
+            try:
+                return query()
+            finally:
+                self._reading_thread = None
+                self._end_query()
+
+    def _end_query(self) -> None:
+        self._reader.close_cursors()
+        failure, self._reader.failure = self._reader.failure, None
+        if failure is not None:
+            # A query that only lacks the room for a sort must not stop each member on which it is retried.
+            if code_of(failure.__cause__ or failure) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_IOERR):
+                self._writer.failure = failure
+            raise failure
+
+    # ---- Transactions
+
+    def transact(self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
+        """Call a method in a transaction, or in a savepoint if one is open. An exception undoes it."""
+        if self.is_writing:
+            return self._in_savepoint(method, arguments)
+        with self._writing:
+            self._allow_checkpoints(not self.holds)
+            return self._in_transaction(method, arguments)
+
+    def _in_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
+        writer = self._writer
+        writer.rolled_back_by = None
+        writer.check()
+        try:
+            self._writing_thread = threading.get_ident()
+            writer.run("begin")
+            # This resets last_insert_rowid() and changes(), which a restarted member would not remember.
+            writer.run(f"replace into {PRIVATE}.oarlock_reset values (0)")
+            try:
+                result = method(*arguments)
+            finally:
+                writer.close_cursors()
+            writer.check()
+            self._commit()
+            return result
+        except BaseException:
+            if writer.raw.in_transaction:
+                writer.run("rollback")
+            raise
+        finally:
+            self._writing_thread = None
+
+    def _in_savepoint(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
+        writer = self._writer
+        writer.check()
+        writer.run("savepoint nested")
+        try:
+            return method(*arguments)
+        except BaseException:
+            if writer.raw.in_transaction:
+                writer.run("rollback to nested")
+            raise
+        finally:
+            if writer.raw.in_transaction:
+                writer.run("release nested")
+
+    def _commit(self) -> None:
+        """Commit, unless a table has the highest rowid. SQLite would choose the next one at random."""
+        run = self._writer.run
+        [(version,)] = run("pragma schema_version")
+        query = self._rowid_check[1] if version == self._rowid_check[0] else self._rowid_query()
+        if run(query):
+            raise UsageError(
+                f"an INTEGER PRIMARY KEY must be below {_ROWID_MAX}, after which SQLite chooses keys at "
+                "random: use a lower key, or a table WITHOUT ROWID"
+            )
+        run("commit")
+        self._rowid_check = version, query
+
+    def _rowid_query(self) -> str:
+        """Return a query that has a row if any table has reached the highest rowid."""
+        cases = ["when 0 then 0"]
+        for name, _, rowid in tables_of(self._writer.run):
+            if key := "seq" if name == "sqlite_sequence" else rowid:
+                cases.append(f"when exists (select 1 from {quoted(name)} where {key} = {_ROWID_MAX}) then 1")
+        return f"select 1 where case {' '.join(cases)} end"
+
+    def _allow_checkpoints(self, are_allowed: bool) -> None:
+        if are_allowed != self._has_checkpoints:
+            self._writer.run(f"pragma wal_autocheckpoint = {_CHECKPOINT_PAGES if are_allowed else 0}")
+            self._has_checkpoints = are_allowed
+
+    # ---- Migrations
+
+    @contextmanager
+    def frozen_for_queries(self) -> Iterator[None]:
+        """Let queries see the present state, whatever is committed meanwhile."""
+        with self._reading:
+            self._reader.run("begin")
+            self._reader.run("pragma schema_version")  # A transaction only begins with its first read.
+        try:
+            yield
+        finally:
+            with self._reading:
+                if self._resources.are_held and self._reader.raw.in_transaction:
+                    self._reader.run("rollback")
+
+    def migrate(self, upgrade: Callable[[], object]) -> None:
+        """Run an upgrade in a transaction, at whose end the foreign keys are checked. Blocks.
+
+        Most changes of a column need a new table. If foreign keys were on, dropping the old table would
+        silently delete all rows that refer to it with ON DELETE CASCADE.
+        """
+        run = self._writer.run
+
+        def upgrade_and_check() -> None:
+            upgrade()
+            for table, _, parent, _ in run("select * from pragma_foreign_key_check limit 1"):
+                raise sqlite3.IntegrityError(
+                    f"a row of {table} refers to a missing row of {parent} (ON DELETE and ON UPDATE do not "
+                    "run in an upgrade)"
+                )
+
+        with self._writing:
+            self._allow_checkpoints(False)
+            run("pragma foreign_keys = off")
+            try:
+                self._in_transaction(upgrade_and_check, ())
+            finally:
+                run("pragma foreign_keys = on")
+
+    def checkpoint(self) -> None:
+        """Move the changes from SQLite's WAL into the database, so that no command has to. Blocks."""
+        with self._writing:
+            self._writer.run("pragma main.wal_checkpoint(passive)")

@@ -1,0 +1,188 @@
+"""Snapshots, checksums, migrations and failing disks of a `SqliteMachine`."""
+
+from __future__ import annotations
+
+import gzip
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock import DiskFailure, DiskFull, IncompatibleCode, StorageError
+from oarlock.batteries import Counter
+from oarlock.machine import CaptureFailed, encode_in_session, encode_open
+from oarlock.machine.versions import NewerVersion, encode_switch
+from oarlock.sqlite.checksums import add_checksums
+from tests.sqlite.members import Bank, IndexedBank, Member, Script
+
+FORMAT_3 = Path(__file__).with_name("format-3.snapshot.gz")
+"""An `IndexedBank` at version 2, after one transfer in session 2. Never write it again."""
+NUMBERS = "with n (i) as (select 1 union all select i + 1 from n limit 12000)"
+VALUES = [
+    *("null", "0", "0.0", "'0'", "x'30'", "''", "x''", "'n'", "0.5", "-0.5", "0.1 + 0.2", "0.3", "1e999"),
+    *("1.0 / (1 << 62) / 8", "1.0 / (1 << 62) / 16", "-9223372036854775808", "(1 << 62) * 4.0"),
+    *("'a' || char(0, 1)", "'a' || char(0, 2)", "cast(x'ff' as text)", "x'0001'", "x'0002'"),
+    *("zeroblob(5000) || 'a'", "zeroblob(5000) || 'b'"),
+]
+
+
+def test_a_stored_snapshot_is_read_with_its_sessions() -> None:
+    snapshot = gzip.decompress(FORMAT_3.read_bytes())
+    member = Member(IndexedBank()).load(snapshot)
+    retry = encode_in_session(member.encode(Bank.transfer, "ann", "bob", 5), 2, 1, 1)
+    assert member.apply(retry) == [1]
+    assert member.rows()["audit"] == [(1, "ann", "bob", 5, "", 1)]
+    assert member.adapter.version == 2
+    assert member.snapshot()[:2] == snapshot[:2] == b"\xc1\x03"
+    with pytest.raises(NewerVersion):
+        Member(Bank()).load(snapshot)
+
+
+def test_snapshots_of_objects_and_of_tables_are_not_confused() -> None:
+    with pytest.raises(IncompatibleCode, match="no SqliteMachine"):
+        Member(Bank()).load(Member(Counter()).snapshot())
+    with pytest.raises(StorageError):
+        Member(Counter()).load(Member(Bank()).snapshot())
+
+
+def test_a_capture_keeps_its_state_while_the_member_moves_on(tmp_path: Path) -> None:
+    member = Member(Bank(), tmp_path)
+    member.submit(Bank.transfer, "ann", "bob", 1)
+    with closing(member.adapter.capture()) as capture:
+        member.submit(Bank.transfer, "ann", "bob", 1)
+        member.load(member.snapshot())
+        assert Member(Bank()).load(b"".join(capture.chunks())).machine.last_id() == 1
+    member.adapter.prepare([member.snapshot()])
+    (abandoned := member.adapter.capture()).close()
+    with pytest.raises(CaptureFailed, match="abandoned"):
+        next(abandoned.chunks())
+    member.adapter.close()
+    assert [each.name for each in tmp_path.glob("sqlite/*")] == ["schema.sql"]
+
+
+def sums_of(script: str) -> dict[str, int]:
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
+        database.executescript(script)
+        list(add_checksums(database, sums := dict[str, int]()))
+        return sums
+
+
+def test_checksums_tell_all_values_apart_in_every_version_of_sqlite() -> None:
+    sums = {sums_of(f"create table t (a); insert into t values ({each})")["|t"] for each in VALUES}
+    assert len(sums) == len(VALUES)
+    assert sum(sums) == 56058676459  # Members store and exchange checksums, so they must never change.
+
+
+@pytest.mark.parametrize(
+    "table", ["(a integer primary key, b)", "(a, rowid, primary key (a desc)) without rowid"]
+)
+def test_checksums_cover_every_row_but_no_page(table: str) -> None:
+    fill = f"create table t {table}; {NUMBERS} insert into t select i, 'x' from n"
+    sums = sums_of(fill)
+    assert sums == sums_of(f"pragma page_size = 512; {fill} order by i desc")
+    for row in (1, 5001, 5002, 12000):
+        assert sums != sums_of(f"{fill}; replace into t values ({row}, 'y')")
+
+
+def test_checksums_take_the_gil_for_no_single_row() -> None:
+    """Only a fetched row or a function in Python does."""
+    calls = []
+
+    class Counting(sqlite3.Connection):
+        def create_function(self, name: str, count: int, function: Any) -> None:
+            super().create_function(name, count, lambda value: calls.append(name) or function(value))
+
+    with closing(sqlite3.connect(":memory:", factory=Counting)) as database:
+        database.execute(f"create table t as {NUMBERS} select i, i / 7.0, 'name' || i from n")
+        database.row_factory = lambda _, row: calls.append("row") or row
+        list(add_checksums(database, {}))
+    assert 0 < len(calls) < 30
+
+
+def test_an_edited_schema_is_refused_but_a_reformatted_one_is_not(tmp_path: Path) -> None:
+    class Edited(Bank):
+        schema = Bank.schema.replace(">= 0", ">= 5")
+
+    class Reformatted(Bank):
+        schema = "\ufeff-- Ann's bank\n" + Bank.schema.replace(", ", " ,\r\n/* ; */").rstrip("; \n")
+
+    snapshot = Member(Bank(), tmp_path).snapshot()
+    for attempt in (lambda: Member(Edited(), tmp_path), lambda: Member(Edited()).load(snapshot)):
+        with pytest.raises(IncompatibleCode, match=r"schema was edited.* 5 .* 0 .*@oarlock\.upgrade"):
+            attempt()
+    assert Member(Reformatted(), tmp_path).sums() == Member(Reformatted()).load(snapshot).sums()
+
+
+def test_an_upgrade_runs_at_its_place_in_a_batch() -> None:
+    member = Member(IndexedBank())
+    call = member.encode(Bank.transfer, "ann", "bob", 1)
+    assert member.apply(call, encode_switch(2), call, encode_switch(2), call) == [1, 2, 2, 2, 3]
+    assert [row[-1] for row in member.rows()["audit"]] == [1, 2, 2]
+
+
+def migrated_family(*statements: str) -> Member:
+    class Migrating(Script, version=2):
+        @oarlock.upgrade(to=2)
+        def migrate(self) -> None:
+            self.run(list(statements))
+
+    member = Member(Migrating())
+    member.run("insert into parents values (1, 'ann')", "insert into children values (1, 1, 5)")
+    member.apply(encode_switch(2))
+    return member
+
+
+def test_an_upgrade_replaces_a_table_without_deleting_what_refers_to_it() -> None:
+    member = migrated_family(
+        "create table new (id integer primary key, name text not null)",
+        "insert into new select * from parents",
+        "drop table parents",
+        "alter table new rename to parents",
+    )
+    assert member.rows()["children"] == [(1, 1, 5)]
+    assert member.run("delete from parents", "select * from children") == []
+
+
+def test_an_upgrade_cannot_break_a_foreign_key() -> None:
+    with pytest.raises(IncompatibleCode, match="children refers to a missing row of parents"):
+        migrated_family("delete from parents")
+
+
+@pytest.mark.parametrize("way", ["raises", "catches", "in a session", "upgrades"])
+def test_a_full_database_is_never_a_result(way: str) -> None:
+    member = Member(IndexedBank() if way == "upgrades" else Script())
+    [session] = member.apply(encode_open(60_000))
+    member.adapter.backend.store.copy._writer.run("pragma max_page_count = 1")
+    if way == "upgrades":
+        call = encode_switch(2)
+    else:
+        call = member.encode(Script.run, ["insert into notes values ('a', zeroblob(99999))"], way != "raises")
+    with pytest.raises(DiskFailure, match="disk is full") as caught:
+        member.apply(encode_in_session(call, session, 1, 1) if way == "in a session" else call)
+    assert not isinstance(caught.value, DiskFull)
+    with pytest.raises(CaptureFailed):
+        member.snapshot()
+
+
+def test_a_damaged_page_gets_into_no_snapshot_and_stops_the_member(tmp_path: Path) -> None:
+    member = Member(Bank(), tmp_path).load(Member(Bank()).snapshot())
+    with next(tmp_path.glob("sqlite/*/state.db")).open("r+b") as file:
+        file.seek(4096)
+        file.write(b"\xff" * 4096)
+    with pytest.raises(CaptureFailed, match=r"damaged|malformed"):
+        member.snapshot()
+    with pytest.raises(DiskFailure, match="malformed"):
+        member.machine.balances()
+    with pytest.raises(DiskFailure, match="malformed"):
+        member.apply(encode_open(1000))
+
+
+def test_checksums_do_not_fill_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    usage = shutil.disk_usage(".")._replace(free=20_000)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
+    with pytest.raises(CaptureFailed, match="twice the database's size"):
+        Member(Bank()).sums()

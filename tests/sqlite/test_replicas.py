@@ -1,0 +1,250 @@
+"""A `SqliteMachine` in running members has all that another class has."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sqlite3
+import subprocess
+import sys
+import threading
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock.cli.replica.past import MemberPast
+from oarlock.server.processes import HOST, PortReservation
+from tests.polling import PATIENCE, until, until_started
+from tests.settings import seed_or
+from tests.sqlite.members import Bank, IndexedBank, Script
+from tests.test_docs import ROOT
+
+pytestmark = pytest.mark.slow
+
+
+class Cluster:
+    """Starts members in this process."""
+
+    def __init__(self, directory: Path, stack: AsyncExitStack) -> None:
+        self._directory, self._stack = directory, stack
+        ports = stack.enter_context(closing(PortReservation()))
+        self.urls = {name: f"http://{HOST}:{ports.take()}" for name in ("a", "b", "c", "clients")}
+
+    async def start(self, cls: Any, name: str = "a", members: str = "a", **options: Any) -> Any:
+        peers = {each: self.urls[each] for each in members}
+        options = {"data_dir": self._directory / name, "request_timeout": PATIENCE} | options
+        replica = oarlock.Replica(cls(), name=name, initial_cluster=peers, **options)
+        return await self._stack.enter_async_context(replica)
+
+    async def start_three(self, cls: Any, **options: Any) -> list[Any]:
+        replicas = [await self.start(cls, name, "abc", **options) for name in "abc"]
+        await until_started(replicas)
+        return replicas
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+    async with AsyncExitStack() as stack:
+        yield Cluster(tmp_path, stack)
+
+
+async def close_without_snapshot(replica: Any) -> None:
+    replica._access.running().snapshot_at_close = False
+    await replica.close()
+
+
+async def test_clients_have_sessions_locks_watches_and_commands(cluster: Cluster, caplog: Any) -> None:
+    replica = await cluster.start(Bank, serve=cluster.urls["clients"], data_dir=None)
+    events = replica.commands()
+    async with oarlock.connect(Bank, cluster.urls["clients"], request_timeout=PATIENCE) as client:
+        watch = aiter(client.watch(Bank.last_id))
+        assert await anext(watch) == 0
+        with pytest.raises(oarlock.CommandFailed, match="IntegrityError: CHECK"):
+            await client.submit(Bank.transfer, "ann", "bob", 5000)
+        with pytest.raises(oarlock.UsageError):
+            await client.submit(Bank.transfer, "ann", "bob", "five")
+        async with client.lock("books"), await client.session() as session:
+            assert await session.submit(Bank.transfer, "ann", "bob", 5) == 1
+        assert await anext(watch) == 1
+    assert (await anext(events)).arguments["cents"] == 5
+    assert "not undone" not in caplog.text
+    with pytest.raises(oarlock.UsageError, match="called directly"):
+        replica.machine.transfer("ann", "bob", 1)
+
+
+async def test_a_past_state_is_shown_written_out_and_restored(
+    cluster: Cluster, tmp_path: Path, capsys: Any
+) -> None:
+    replica = await cluster.start(IndexedBank)
+    await replica.submit(Bank.transfer, "ann", "bob", 5)
+    index = await replica.backup(tmp_path / "backup")
+    await replica.submit(Bank.transfer, "ann", "eve", 995)
+    await replica.close()
+    for source in ("a", "backup"):
+        oarlock.replay(bank := IndexedBank(), tmp_path / source, until=index)
+        bank.write_sqlite(path := tmp_path / f"{source}.db")
+        with closing(sqlite3.connect(path)) as plain:
+            assert plain.execute("select cents from audit").fetchall() == [(5,)]
+        with pytest.raises(oarlock.StorageError, match="exists already"):
+            bank.write_sqlite(path)
+    past = MemberPast(tmp_path / "a", "tests.sqlite.members:IndexedBank")
+    past.show_state(index)
+    assert "accounts 3 audit 1" in " ".join(filter(str.isalnum, capsys.readouterr().out.split()))
+    past.back_up(tmp_path / "past", index)
+    oarlock.restore(tmp_path / "past", tmp_path / "b", name="b", initial_cluster={"b": cluster.urls["b"]})
+    restored = await cluster.start(IndexedBank, "b", "b")
+    assert await restored.query(Bank.balances) == {"ann": 995, "bob": 1005, "eve": 1000}
+
+
+async def test_a_start_with_an_edited_schema_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+    class Edited(Bank):
+        schema = Bank.schema + "create index by_source on audit (source)"
+
+    replica = await cluster.start(Bank)
+    await replica.submit(Bank.transfer, "ann", "bob", 5)
+    await close_without_snapshot(replica)
+    with pytest.raises(oarlock.IncompatibleCode, match="schema was edited"):
+        await cluster.start(Edited)
+    with pytest.raises(oarlock.IncompatibleCode, match="schema was edited"):
+        oarlock.replay(Edited(), tmp_path / "a")
+    assert await (await cluster.start(Bank)).query(Bank.last_id) == 1
+
+
+async def test_a_replay_that_another_sqlite_changes_is_refused(cluster: Cluster, monkeypatch: Any) -> None:
+    class Rounding(Script):
+        @oarlock.command
+        def store(self) -> None:
+            self.db.execute("insert into notes values ('rounded', ?)", (sqlite3.sqlite_version,))
+
+    monkeypatch.setattr("oarlock.library.member.safeguards.PAUSE_SECONDS", PATIENCE)
+    replica = await cluster.start(Rounding)
+    await replica.submit(Rounding.store)
+    check = replica._access._components.safeguards._check
+    await until(lambda: not check._is_unrecorded)
+    await close_without_snapshot(replica)
+    monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
+    with pytest.raises(oarlock.IncompatibleCode, match=r"in notes.*now runs on .* with SQLite 3\.99"):
+        await cluster.start(Rounding)
+
+
+async def test_the_member_runs_on_with_the_old_tables_during_a_migration(cluster: Cluster) -> None:
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    class Slow(Bank, version=3):
+        @oarlock.upgrade(to=2)
+        def pay(self) -> None:
+            self.transfer("ann", "bob", 1, str(oarlock.now()))
+
+        @oarlock.upgrade(to=3)
+        def wait(self) -> None:
+            has_begun.set()
+            assert may_end.wait(PATIENCE)
+
+    replica = await cluster.start(Slow, auto_upgrade=False)
+    await replica.submit(Bank.transfer, "ann", "bob", 5)
+    upgrading = asyncio.ensure_future(replica.upgrade())
+    await until(has_begun.is_set)
+    seen = replica.peek(Bank.last_id)
+    may_end.set()
+    assert (seen, await upgrading, await replica.query(Bank.last_id)) == (1, 3, 2)
+
+
+async def test_a_failed_upgrade_halts_the_member_until_it_is_corrected(cluster: Cluster) -> None:
+    class Faulty(Bank, version=2):
+        @oarlock.upgrade(to=2)
+        def add_index(self) -> None:
+            self.db.execute("delete from audit")
+            self.db.execute("create index by_source on audit (missing)")
+
+    replica = await cluster.start(Faulty, auto_upgrade=False)
+    await replica.submit(Bank.transfer, "ann", "bob", 5)
+    with pytest.raises(oarlock.Stopped, match="no such column"):
+        await replica.upgrade()
+    assert not replica.failed.done()
+    await replica.close()
+    assert await (await cluster.start(IndexedBank)).submit(Bank.transfer, "ann", "bob", 5) == 2
+
+
+async def test_a_member_with_other_rows_is_repaired(cluster: Cluster, caplog: Any) -> None:
+    first, _, wrong = await cluster.start_three(Bank)
+    await wrong.submit(Bank.transfer, "ann", "bob", 5)
+    wrong._adapter.backend.transact(
+        wrong.machine.db.execute, "update accounts set cents = 7 where name = 'eve'"
+    )
+    await first.submit(Bank.transfer, "ann", "bob", 5)
+    await until(lambda: wrong.machine.balances() == {"ann": 990, "bob": 1010, "eve": 1000})
+    assert "in accounts" in caplog.text
+
+
+async def test_a_new_build_takes_the_tables_over_and_migrates_them(cluster: Cluster) -> None:
+    class Doubling(IndexedBank):
+        @oarlock.command
+        def transfer(self, source: str, target: str, cents: int, note: str = "", fails_at: int = 0) -> int:
+            return super().transfer(source, target, 2 * cents, note, fails_at)
+
+    async def deploy(place: int) -> None:
+        await replicas[place].close()
+        replicas[place] = await cluster.start(Doubling, "abc"[place], "abc", build="new")
+        await replicas[place].wait_for_leader()
+
+    replicas = await cluster.start_three(Bank, build="old")
+    await replicas[0].submit(Bank.transfer, "ann", "bob", 5)
+    await deploy(0)
+    await replicas[0].submit(Bank.transfer, "ann", "bob", 5)
+    await deploy(1)
+    await deploy(2)
+    await until(lambda: all(each.status().machine.version == 2 for each in replicas))
+    await replicas[2].submit(Bank.transfer, "ann", "bob", 5)
+    for each in replicas:
+        assert await each.query(Bank.last_id) == 3
+        rows = each.machine.db.execute("select cents, version from audit order by id").fetchall()
+        assert rows == [(5, 1), (5, 1), (10, 2)]
+
+
+async def test_a_starved_member_advises_a_process_of_its_own(cluster: Cluster, caplog: Any) -> None:
+    def compute() -> None:
+        while not is_done.is_set():
+            sum(range(1000))
+
+    replica, is_done = await cluster.start(Script), threading.Event()
+    rows = """with n (i) as (select 1 union all select i + 1 from n limit 300000)
+        select i from n where i % 1000 = 0"""
+    await replica.submit(Script.run, [])
+    computing = asyncio.ensure_future(asyncio.to_thread(compute))
+    try:
+        async with asyncio.timeout(PATIENCE):
+            while "pass shared=True" not in caplog.text:
+                await replica.submit(Script.run, [rows])
+    finally:
+        is_done.set()
+        await computing
+
+
+@pytest.mark.processes
+async def test_a_member_works_until_the_process_exits_and_leaves_no_files(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    program = f"""if True:
+        import atexit
+        from oarlock.sync import Replica
+        from tests.sqlite.members import Bank
+        atexit.register(lambda: print(replica.submit(Bank.transfer, "ann", "bob", 5)))
+        peers = "a={cluster.urls["a"]}"
+        replica = Replica(Bank(), name="a", data_dir=None, initial_cluster=peers, request_timeout=60)
+        replica.start()
+        (alone := Bank()).balances()
+    """
+    options: Any = {"cwd": ROOT, "env": os.environ | {"TMPDIR": str(tmp_path)}, "stderr": subprocess.STDOUT}
+    output = await asyncio.to_thread(subprocess.check_output, [sys.executable, "-c", program], **options)
+    assert output.splitlines()[-1] == b"1"
+    assert not os.listdir(tmp_path)
+
+
+@pytest.mark.peers
+def test_a_bank_survives_kills_full_disks_and_a_migration(tmp_path: Path) -> None:
+    program = [sys.executable, "-m", "tests.sqlite.bank_under_faults", tmp_path, str(seed_or(1)), "1"]
+    subprocess.run(["unshare", "--mount", "--map-root-user", *program], cwd=ROOT, check=True, timeout=300)

@@ -1,0 +1,209 @@
+"""Each command is one transaction, whose effect is the same on every member."""
+
+from __future__ import annotations
+
+import random
+import sqlite3
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock import CommandFailed, UsageError
+from oarlock.machine.clock import QueryClock
+from tests.settings import seed_or
+from tests.sqlite.members import Member, Script
+
+ANN, BOB = "insert into parents values (1, 'ann')", "insert into parents values (2, 'bob')"
+
+
+@pytest.fixture
+def member() -> Member:
+    return Member(Script())
+
+
+@pytest.mark.parametrize(
+    ("sql", "reason"),
+    [
+        *((each, "one transaction") for each in ("commit", "END", "begin", "rollback", "savepoint nested")),
+        ("attach ':memory:' as other", "only the main database"),
+        ("detach oarlock", "only the main database"),
+        ("vacuum", "VACUUM"),
+        ("pragma foreign_keys = on", "pragmas"),
+        ("select * from pragma_page_count", "pragmas"),
+        ("create temp table t (a)", "temporary"),
+        ("create table TEMP.t (a)", "temporary"),
+        ("create temp view v as select 1", "temporary"),
+        ("create temp trigger t after insert on parents begin select 1; end", "temporary"),
+        ("create trigger temp.t after insert on parents begin select 1; end", "temporary"),
+        ("create table oarlock.t (a)", "your own tables"),
+        ("drop table oarlock_reset", "your own tables"),
+        ("analyze", "INDEXED BY"),
+        ("create virtual table t using fts5(a)", "virtual tables"),
+        ("select count(*) from dbstat", "dbstat"),
+        ("select random()", "pass it as an argument"),
+        ("select RandomBlob(4)", "pass it as an argument"),
+        ("select sqlite_version()", "pass it as an argument"),
+        ("select total_changes()", "rowcount"),
+        *(
+            (f"select {each}", "pass the time as an argument")
+            for each in ("current_timestamp", "date()", "time('NOW')", "strftime('%s')", "date(x'6e6f7700')")
+        ),
+        ("select datetime('2020-01-01', 'localtime')", "time zone"),
+        (f"update parents set id = {2**63 - 1}", "at random"),
+        ("insert or rollback into parents values (2, 'ann')", "UNIQUE"),
+        ("insert into children values (1, 99, 5)", "FOREIGN KEY"),
+        ("select 1; select 2", "one statement"),
+    ],
+)
+def test_a_refused_statement_undoes_its_command_and_no_other(member: Member, sql: str, reason: str) -> None:
+    batch = [["insert into notes values ('a', 1)"], [ANN, sql], [BOB]]
+    before, failure, after = member.apply(*(member.encode(Script.run, each) for each in batch))
+    assert before == after == []
+    assert isinstance(failure, CommandFailed)
+    assert reason in str(failure)
+    assert member.rows() == {"notes": [("a", 1)], "parents": [(2, "bob")]}
+
+
+@pytest.mark.parametrize("name", ["executescript", "commit", "cursor"])
+def test_the_database_only_executes(name: str) -> None:
+    with pytest.raises(AttributeError, match="only `execute` and `executemany`"):
+        getattr(Script().db, name)
+
+
+@pytest.mark.parametrize("later", [[], [BOB]])
+def test_a_caught_rollback_still_fails_the_command(member: Member, later: list[str]) -> None:
+    with pytest.raises(CommandFailed, match="rolled the whole command back"):
+        member.run(ANN, "insert or rollback into parents values (3, 'ann')", *later, catches=True)
+    assert member.rows() == {}
+
+
+def test_a_command_continues_after_a_caught_constraint(member: Member) -> None:
+    member.run(ANN, ANN, BOB, catches=True)
+    assert len(member.rows()["parents"]) == 2
+
+
+def test_a_nested_command_is_undone_alone(member: Member) -> None:
+    member.submit(Script.run_each, [[ANN], [BOB, ANN]])
+    assert member.rows() == {"parents": [(1, "ann")]}
+
+
+@pytest.mark.parametrize("default", ["current_timestamp", "(random())", "(datetime('now'))"])
+def test_the_default_of_a_column_is_deterministic(member: Member, default: str) -> None:
+    member.run(f"create table t (a, b default {default})")
+    for each in (member, member.restarted()):
+        with pytest.raises(CommandFailed, match="would differ between members"):
+            each.run("insert into t (a) values (1)")
+
+
+def test_functions_work_on_given_values(member: Member) -> None:
+    member.run("create table t (at check (date(at) not null))", "create index by_day on t (date(at))")
+    member.run("insert into t values ('2024-02-28 10:00')", "alter table t rename to times")
+    sql = "select date(at, '+2 days'), strftime('now', at) from times where date(at) = '2024-02-28'"
+    assert member.restarted().run(sql) == member.machine.select(sql) == [["2024-03-01", "now"]]
+    sql = "select value from json_each('[4]')"
+    assert member.run(sql) == member.machine.select(sql) == [[4]]
+
+
+def test_the_last_rowid_does_not_depend_on_earlier_commands(member: Member) -> None:
+    assert member.submit(Script.insert, BOB) == 2
+    for each in (member.restarted(), member):
+        assert each.run("select last_insert_rowid(), changes()") == [[0, 1]]
+        assert each.submit(Script.insert, "insert or ignore into parents values (7, 'bob')") is None
+        assert each.submit(Script.insert, f"{BOB} on conflict do update set name = 'rob'") == 0
+
+
+@pytest.mark.parametrize("sql", [ANN, "drop table notes", "begin", "pragma query_only = off", "vacuum"])
+def test_a_query_cannot_write(member: Member, sql: str) -> None:
+    with pytest.raises(UsageError):
+        member.adapter.read(lambda: member.machine.select(sql), QueryClock(0))
+
+
+def test_an_unfinished_cursor_keeps_no_query_at_an_old_state(member: Member) -> None:
+    member.run(ANN, BOB)
+    kept = member.adapter.read(lambda: member.machine.db.execute("select * from parents"), QueryClock(0))
+    direct = member.machine.db.execute("select id from parents")
+    member.run("delete from parents")
+    assert member.machine.select("select * from parents") == []
+    assert direct.fetchmany(5) == [(1,), (2,)]
+    with pytest.raises(sqlite3.ProgrammingError, match="closed cursor"):
+        kept.fetchone()
+
+
+def test_rows_are_read_on_demand_and_beside_nested_commands() -> None:
+    class Moving(Script):
+        @oarlock.command
+        def move(self) -> int:
+            for (name,) in self.db.execute("delete from parents returning name"):
+                self.run([f"insert into notes values ('{name}', 0)"])
+            endless = self.db.execute("with n (i) as (select 7 union all select i from n) select i from n")
+            return endless.fetchone()[0]
+
+    machine = Moving()
+    machine.run([ANN, BOB])
+    assert machine.move() == 7
+    assert machine.select("select key from notes where value = 0") == [["ann"], ["bob"]]
+
+
+def random_statement(dice: random.Random) -> str:
+    number, name = dice.randint(-1, 6), dice.choice("abcde")
+    conflict = dice.choice(["abort", "fail", "ignore", "replace", "rollback"])
+    return dice.choice(
+        [
+            *[f"insert or {conflict} into parents (name) values ('{name}'), ('{number}')"] * 2,
+            f"insert or {conflict} into children values (null, {number}, {dice.randint(-1, 9)}) returning id",
+            "insert into children select null, max(id), 3 from parents",
+            f"update or {conflict} children set age = age - 1 where id % 7 = {number}",
+            f"delete from parents where name = '{name}' or id = {number}",
+            f"replace into notes values ('{name}', {dice.random()} * last_insert_rowid())",
+            f"replace into notes values ('{number}', date('2020-01-31', '{number} months'))",
+            f"create table {name} as select * from parents order by id",
+            f"drop table if exists {name}",
+            "select count(*), total(age) from children",
+        ]
+    )
+
+
+def run_plainly(path: Any, statements: list[str], catches: bool) -> list[Any] | None:
+    """Run one transaction with `sqlite3` alone, and return its rows, or None if it fails."""
+    with closing(sqlite3.connect(path, isolation_level=None)) as plain:
+        plain.executescript("pragma synchronous = off; pragma foreign_keys = on; begin")
+        rows = []
+        for sql in [*statements, "commit"]:
+            try:
+                rows += map(list, plain.execute(sql))
+            except sqlite3.Error:
+                if not catches or sql == "commit" or not plain.in_transaction:
+                    return None
+        return rows
+
+
+@pytest.mark.parametrize("seed", range(seed_or(1), seed_or(1) + 8))
+def test_the_rows_are_those_of_plain_sqlite_across_snapshots_and_restarts(tmp_path: Any, seed: int) -> None:
+    dice, path = random.Random(seed), tmp_path / "plain.db"
+    with closing(sqlite3.connect(path)) as plain:
+        plain.executescript(f"pragma synchronous = off; {Script.schema}")
+    member, steady = Member(Script(), tmp_path), Member(Script())
+    snapshot, log, outcomes = member.snapshot(), [], set()
+    for _ in range(30):
+        batch = [
+            ([random_statement(dice) for _ in range(dice.randint(1, 4))], dice.random() < 0.4)
+            for _ in range(dice.randint(1, 5))
+        ]
+        calls = [member.encode(Script.run, *each) for each in batch]
+        log += calls
+        steady.apply(*calls)
+        results = [None if isinstance(each, CommandFailed) else each for each in member.apply(*calls)]
+        assert results == [run_plainly(path, *each) for each in batch]
+        outcomes.update(map(type, results))
+        if dice.random() < 0.25:
+            member = Member(Script(), tmp_path).load(snapshot)
+            member.apply(*log)
+        if dice.random() < 0.25:
+            snapshot, log = member.snapshot(), []
+    member.machine.write_sqlite(tmp_path / "ours.db")
+    with closing(sqlite3.connect(path)) as plain, closing(sqlite3.connect(tmp_path / "ours.db")) as ours:
+        assert list(ours.iterdump()) == list(plain.iterdump())
+    assert member.sums() == steady.sums()
+    assert outcomes == {list, type(None)}
