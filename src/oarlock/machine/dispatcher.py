@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
+from functools import partial
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -42,7 +43,12 @@ from oarlock.machine.clock import CommandClock, QueryClock, query_clock
 from oarlock.machine.commands import BoundCommand, CommandTable
 from oarlock.machine.context import FixedContext
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
+from oarlock.machine.direct_calls import (
+    Transactional,
+    allow_direct_calls,
+    check_no_database_inside,
+    refuse_direct_calls,
+)
 from oarlock.machine.error_texts import command_failure
 from oarlock.machine.evolution.compatibility import ClassSchema, checksum
 from oarlock.machine.fingerprints import Fingerprints
@@ -90,7 +96,8 @@ class MachineAdapter:
         extensions: The built-in locks and the TTLs of keys.
         on_change: A callback that receives the name and arguments of each executed command. When a snapshot
             is installed or the version is switched, the callback receives "" as the name.
-        on_failure: A callback that receives the name, the index and the exception of each failed method.
+        on_failure: A callback that receives the name, the index and the exception of each failed method,
+            unless its changes were undone.
         on_tenure: A callback that receives the previous tenure and the index, whenever a tenure begins.
         may_execute: Returns whether this member's build may execute the command at an index.
         recent: The latest commands and their results, while this member has listeners.
@@ -114,10 +121,10 @@ class MachineAdapter:
 
     def __init__(self, machine: StateMachine | Machine | Backend) -> None:
         self.backend = backend = _backend_of(machine)
-        self._bytes_backend = backend if isinstance(backend, BytesBackend) else None
         self.machine = backend.declarations
         parts = parts_by_path(self.machine)
         self.parts: Sequence[Any] = list(parts.values())
+        check_no_database_inside([self.machine, *self.parts])
         self.inside = False
         self.last_run: dict[str, int] = {}
         self.replaced_at = self.changed_at = 0
@@ -141,6 +148,8 @@ class MachineAdapter:
         """The calls whose methods `_apply_all` may call directly."""
         for name, target in self.commands.by_name.items():
             if not (self._excludes or backend.stage or target.spec.converts_result or name == ENABLE):
+                if backend.has_transactions and not name.startswith(BUILT_IN):
+                    target = target._replace(method=partial(backend.transact, target.method))
                 for form in target.spec.usual_forms():
                     self._usual_calls.add(name, form, target)
         self.cluster_version = ClusterVersion()
@@ -159,9 +168,7 @@ class MachineAdapter:
         return self._declared.version
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        if self._bytes_backend is not None:
-            return self._bytes_backend.apply(self._dispatch, commands, applied_index)
-        return self._dispatch(commands, applied_index)
+        return self.backend.apply(self._dispatch, commands, applied_index)
 
     def _dispatch(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         results: list[Any] = []
@@ -543,6 +550,8 @@ class MachineAdapter:
             raise self._incompatible(command, str(error)) from error
         if (stage := self.backend.stage) is not None and not name.startswith(BUILT_IN):
             stage(command, arguments)
+        if self.backend.has_transactions and not name.startswith(BUILT_IN):
+            method = partial(self.backend.transact, method)
         self.last_run[name] = self.changed_at = index
         self._loans.direct = spec.is_built_in
         parts = self.commands.original_parts
@@ -583,6 +592,7 @@ class MachineAdapter:
 
         Errors that are local to this process, such as `MemoryError`, are re-raised.
         """
+        self.backend.check_storage()
         if isinstance(error, MemoryError | RecursionError | SystemExit):
             error.add_note(
                 f"The command {name} at index {command.index} has stopped this member. {skip_advice(command)}"
@@ -590,7 +600,7 @@ class MachineAdapter:
             raise error
         if type(error) is Returned:
             error = cast(Exception, error.__cause__)
-        elif self.on_failure is not None:
+        elif self.on_failure is not None and not self.backend.has_transactions:
             self.on_failure(name, command.index, error)
         # The failure is deterministic. Its class does not count, because new code may raise a subclass.
         has_class = self.extensions.level < Since.FAILURES_HASH_ALIKE  # compat-data: 0.2
@@ -622,21 +632,21 @@ class MachineAdapter:
                 f"the cluster has switched to version {wanted} of {label} at index {command.index}, but this"
                 f" code has version {self.code_version}. Downgrades are not possible: run the newer code"
             )
+        due = [each for each in self.commands.upgrades if self.version < each[0] <= wanted]
+        due.sort(key=lambda each: each[0])
+        if due and self.backend.has_transactions:
+            self.backend.migrate(due, command.index)
         if wanted > self.version:  # even without an upgrade, because `snapshot` may depend on the version
             self.last_run[SWITCH] = self.changed_at = command.index
             self.extensions.enable()
-        due = [each for each in self.commands.upgrades if self.version < each[0] <= wanted]
-        for version, method in sorted(due, key=lambda each: each[0]):
+        for version, method in () if self.backend.has_transactions else due:
             self.cluster_version.number = version  # An upgrade sees its own version in `machine_version()`.
             try:
                 self._loans.direct = False
                 method()
                 self._settle(method.__name__)
             except Exception as error:
-                raise IncompatibleCode(
-                    f"the upgrade {method.__qualname__} failed at index {command.index}: "
-                    f"{type(error).__name__}: {error}. Fix it, and the member will run it again"
-                ) from error
+                raise upgrade_failure(method, command.index, error) from error
         self.cluster_version.number = max(self.version, wanted)
         if self.on_change is not None:
             self.on_change("", ())
@@ -723,7 +733,17 @@ class MachineAdapter:
 def _backend_of(machine: Any) -> Backend:
     if isinstance(machine, Backend):
         return machine
+    if isinstance(machine, Transactional):
+        return cast(Backend, machine.__oarlock_backend__())
     return BytesBackend(machine) if is_machine(machine) else ObjectBackend(machine)
+
+
+def upgrade_failure(method: Callable[[], Any], index: int, error: Exception) -> IncompatibleCode:
+    """Return the error that halts a member whose upgrade has raised an exception."""
+    return IncompatibleCode(
+        f"the upgrade {method.__qualname__} failed at index {index}: {type(error).__name__}: {error}. Fix "
+        "it, and the member will run it again"
+    )
 
 
 def skip_advice(command: Command) -> str:

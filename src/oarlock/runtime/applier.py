@@ -199,7 +199,7 @@ class Applier:
 
     def _resume(self, snapshot: Snapshot) -> None:
         """Resume a halted member: restore its state from a snapshot, then apply the later entries."""
-        if self.halted is None or self._stopped or self.raft.snapshots.installing:
+        if self.halted is None or self._stopped or self._task or self.raft.snapshots.installing:
             return
         self._hold_waiting()
         held = self._held
@@ -307,11 +307,19 @@ class Applier:
     ) -> None:
         """Finish applying a batch that is slow or waits for disk space, then process the queued Readys."""
         try:
-            results = await self._apply_blocked(obstacle, commands, ready.committed[-1].index)
+            results: list[Any] | IncompatibleCode
+            try:
+                results = await self._apply_blocked(obstacle, commands, ready.committed[-1].index)
+            except IncompatibleCode as error:
+                results = error
             self._task = None
             if self._stopped:
                 return
-            self._applied(ready, commands, ours, began, results)
+            if isinstance(results, IncompatibleCode):
+                self.halt(results)
+                self._hold(ready)
+            else:
+                self._applied(ready, commands, ours, began, results)
             self._process_waiting()
             self.reads.applied(self.raft.applied_index)
         except Exception as error:

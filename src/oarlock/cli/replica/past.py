@@ -15,7 +15,7 @@ from functools import cache
 from itertools import groupby, islice, takewhile
 from pathlib import Path
 from pprint import pformat
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 import msgspec
@@ -39,6 +39,9 @@ from oarlock.raft.types import COMMAND, Entry
 from oarlock.ready.member import instantiate, load_machine
 from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.runtime.status import moment
+
+if TYPE_CHECKING:
+    from oarlock.sqlite.backend import SqliteBackend
 
 _NO_DATE = "(time not recorded)".ljust(len(moment(0)))
 _WIDTH = 110
@@ -159,12 +162,17 @@ class MemberPast:
             click.echo(f"Warning: the backup is incomplete: {each}", err=True)
 
     def show_state(self, index: int) -> None:
-        """Print the state at an index. Of named structures, it prints the sizes."""
+        """Print the state at an index. Of named structures and of tables, it prints the sizes."""
         self._past.state_at(adapter := self._new_adapter(), index)
         click.echo(f"The state at index {index}:")
         if isinstance(machine := adapter.backend.machine, Structures):
             rows = [[repr(each.name), each.kind, str(each.size)] for each in adapter.ask(machine.structures)]
             click.echo(table(["name", "kind", "items"], sorted(rows)).rstrip())
+        elif adapter.backend.has_transactions:
+            counts = cast("SqliteBackend", adapter.backend).row_counts()
+            click.echo(
+                table(["table", "rows"], [[name, str(each)] for name, each in counts.items()]).rstrip()
+            )
         else:
             for name, value in _contents(machine).items():
                 click.echo(f"{name} = {pformat(value, width=_WIDTH, compact=True, sort_dicts=False)}")

@@ -31,7 +31,7 @@ from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.fingerprints import REMEMBERED
-from oarlock.machine.ports import Steps, TakesLong, UnreadableSnapshot, run_steps
+from oarlock.machine.ports import InThread, Steps, TakesLong, UnreadableSnapshot, run_steps
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.cursor import Chunks
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
@@ -102,7 +102,7 @@ class CheckedMachine:
         self.is_snapshot_optional: Callable[[], bool] = lambda: False
         self.snapshot_problem = ""
         self._data_dir = data_dir
-        self._opened = self._has_run_before = False
+        self._opened = self._has_run_before = self._is_verifying = False
         self._stops: dict[int, list[Callable[[], None]]] = {}
         self.code = identify(adapter)
         self._outside_state = OutsideState(adapter)
@@ -151,7 +151,8 @@ class CheckedMachine:
     @property
     def is_verified(self) -> bool:
         """Whether the replay has ended, and this member executes commands."""
-        return self.applied_index >= self.replay.last and self.halted() is None and self.gate.is_in_force
+        has_replayed = self.applied_index >= self.replay.last and not self._is_verifying
+        return has_replayed and self.halted() is None and self.gate.is_in_force
 
     def record(self, index: int, sums: StateSums) -> None:
         """Store the checksums of a state, for the next replay."""
@@ -217,7 +218,7 @@ class CheckedMachine:
         if commands and self.files is not None:
             self.files.note_date(commands, time.time(), self.age_of(commands[-1]))
         first = self.adapter.applied_index + 1
-        if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.stage is not None:
+        if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.may_take_long:
             return run_steps(self._steps(commands, applied_index))
         results = self.adapter.apply(commands, applied_index)
         self._check(first, applied_index)
@@ -237,8 +238,20 @@ class CheckedMachine:
             self._check(first, index)
             commands = commands[count:]
             for call in self._stops.pop(index, ()):
-                call()
+                if self.adapter.backend.has_transactions and call == self.replay.reached:
+                    yield TakesLong(self._verify_beside)
+                else:
+                    call()
         return results
+
+    async def _verify_beside(self, in_thread: InThread) -> list[Any]:
+        """Verify the replay in a worker thread, because the checksums of a large database take long."""
+        self._is_verifying = True
+        try:
+            await in_thread(self.replay.reached)
+        finally:
+            self._is_verifying = False
+        return []
 
     def capture(self) -> Capture:
         self._check_capturable()
@@ -263,7 +276,7 @@ class CheckedMachine:
             raise OarlockError(f"this member applies nothing: {error}")
         if not self.gate.may_snapshot:
             raise OarlockError("another build is in force, whose snapshots this member fetches instead")
-        if self._is_suspect():
+        if self._is_suspect() or self._is_verifying:
             raise CaptureFailed("this member's state is being verified")
         if self.applied_index < self.replay.last:
             # The snapshot would replace the log, from which the previous code can still rebuild the state.

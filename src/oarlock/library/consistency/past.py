@@ -101,6 +101,7 @@ class Past:
 
     def load(self, adapter: MachineAdapter, until: int | None) -> Snapshot:
         """Install the last snapshot, of all or up to an index. Do nothing if there is none."""
+        adapter.backend.check_directory(str(self.data_dir))
         while index := self.base_of(until):
             with self._reading():
                 try:

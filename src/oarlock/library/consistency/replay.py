@@ -14,6 +14,7 @@ from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.past import Past, Rerun, install
 from oarlock.library.consistency.points import index_of, parse_point
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
+from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.versions import encode_switch
 from oarlock.raft.types import NO_SNAPSHOT
 from oarlock.storage import DiskSnapshots
@@ -115,7 +116,7 @@ def _is_one_run(past: Past) -> bool:
 def _try_upgrades_and_snapshot(adapter: MachineAdapter) -> None:
     index = adapter.applied_index + 1
     if adapter.version < adapter.code_version:
-        adapter.apply([Command(index, 0, encode_switch(adapter.code_version))], index)
+        apply_inline(adapter, [Command(index, 0, encode_switch(adapter.code_version))], index)
     try:
         if adapter.snapshots_enabled:
             with closing(adapter.capture()) as capture:

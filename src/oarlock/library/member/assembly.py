@@ -281,6 +281,8 @@ class _Embedded(Application):
             policy = self._assembly.policy or SnapshotPolicy()
             archive = directory.open_archive(policy.archive_seconds, policy.archive_bytes, time.time)
             self._machine.archive = archive
+        path = None if directory is None else str(directory.path)
+        self._machine.adapter.backend.open(path, is_new=self._is_new)
         self._machine.same_code = self._machine.read_same_code()
         return self._machine
 

@@ -17,7 +17,7 @@ from typing import Any, cast
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
-from oarlock.machine.backends.base import Backend
+from oarlock.machine.backends.base import Backend, Dispatch
 from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.byte_commands import MachineCommands
@@ -39,13 +39,11 @@ from oarlock.machine.snapshots.state_sums import Checkable, KnownSums, StateSums
 from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.values.calls import decode_call
 
-Dispatch = Callable[[Sequence[Command], int], list[Any]]
-"""Applies entries, like `Machine.apply`. An index of 0 leaves the applied index as it is."""
 _MAGIC, _EXTENDED_MAGIC, _BUILDS_MAGIC = b"\xc1\x01", b"\xc1\x02", b"\xc1\x04"
 """The snapshot prefix: a byte that MessagePack never uses, followed by the format number.
 
 Format 2 is for feature level 2, and has the extensions as well. Format 4 is for level 4, whose extensions
-may name a build, which earlier releases would ignore.
+may name a build, which earlier releases would ignore. Format 3 is that of a `SqliteMachine`.
 """
 _SIZE_BYTES = 4
 _decode_bytes = msgspec.msgpack.Decoder(bytes).decode
@@ -73,6 +71,7 @@ class BytesBackend(Backend):
 
     machine: Machine
     lowest_level = 0
+    may_take_long = True
 
     def __init__(self, machine: Machine) -> None:
         self._commands = MachineCommands()

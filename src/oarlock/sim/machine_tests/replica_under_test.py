@@ -12,7 +12,7 @@ import traceback
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -35,6 +35,7 @@ from oarlock.sim.machine_tests.fake_environment import FakeEnvironment
 
 if TYPE_CHECKING:
     from oarlock.sim.machine_tests.upgrades import CommonState
+    from oarlock.sqlite.backend import SqliteBackend
 
 Check = Callable[[Any], object]
 
@@ -87,6 +88,10 @@ class ReplicaUnderTest:
             self.machine = make()
         self.adapter = MachineAdapter(self.machine)
         self.adapter.extensions.enable(INITIAL_LEVEL)  # as in a new cluster
+        backend = self.adapter.backend
+        self._database = cast("SqliteBackend", backend) if backend.has_transactions else None
+        if self._database is not None:  # Every third replica takes the freedom that another SQLite has.
+            self._database.store.reverses_rows = number % 3 == 2
 
     @property
     def name(self) -> str:
@@ -162,6 +167,8 @@ class ReplicaUnderTest:
 
     def state(self) -> Canonical:
         """Return the replicated state: the result of `snapshot` if available, or the object's attributes."""
+        if self._database is not None:
+            return canonical(self._database.rows())
         overlap = self._limit()
         with self.environment.entered():
             if overlap is None and not self.can_snapshot and isinstance(self.machine, StateMachine):
@@ -178,6 +185,8 @@ class ReplicaUnderTest:
 
         For a low-level `Machine`, return the results of its parameterless queries instead.
         """
+        if self._database is not None:
+            return self._database.rows()
         if isinstance(self.machine, StateMachine):
             return self.adapter.state()
         queries = [
