@@ -1,0 +1,149 @@
+"""The shop of `against_postgres.py`, with its loads. As a program, it is one of the three members.
+
+    shop.py objects|SQLite NAME DIRECTORY PEERS
+
+A member prints whether it leads. For each line of input, it then runs a load, and prints the result.
+"""
+
+import asyncio
+import itertools
+import json
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
+from decimal import Decimal
+from functools import partial
+from typing import NamedTuple
+from uuid import UUID, uuid4
+
+import pydantic
+
+import oarlock
+
+ITEMS, STOCK = 1000, 10**9
+
+
+class Load(NamedTuple):
+    callers: int
+    items: int
+    """How many different items are ordered, or 0 for reads."""
+
+
+LOADS = {
+    "reads, 1 caller": Load(1, 0),
+    "reads, 32 callers": Load(32, 0),
+    "orders, 1 caller": Load(1, ITEMS),
+    "orders, 32 callers": Load(32, ITEMS),
+    "orders of one item, 32 callers": Load(32, 1),
+}
+
+
+class Line(pydantic.BaseModel):
+    sku: str
+    count: int = pydantic.Field(gt=0)
+    price: Decimal
+
+
+class Order(pydantic.BaseModel):
+    id: UUID
+    customer: str
+    placed: datetime
+    lines: list[Line]
+
+
+class ObjectShop(oarlock.StateMachine):
+    stock: dict[int, int]
+    orders: dict[UUID, Order]
+
+    def __init__(self) -> None:
+        self.stock, self.orders = {}, {}
+
+    @oarlock.command
+    def fill(self) -> None:
+        self.stock = dict.fromkeys(range(ITEMS), STOCK)
+
+    @oarlock.command
+    def place(self, item: int, order: Order) -> int:
+        if not self.stock[item]:
+            raise ValueError("sold out")
+        self.stock[item] -= 1
+        self.orders[order.id] = order
+        return self.stock[item]
+
+    @oarlock.query
+    def find(self, key: UUID) -> Order:
+        return self.orders[key]
+
+
+class SqliteShop(oarlock.SqliteMachine):
+    schema = """
+        create table stock (item integer primary key, count integer check (count >= 0));
+        create table orders (id blob primary key, body text);
+    """
+
+    @oarlock.command
+    def fill(self) -> None:
+        self.db.executemany("insert into stock values (?, ?)", [(item, STOCK) for item in range(ITEMS)])
+
+    @oarlock.command
+    def place(self, item: int, order: Order) -> int:
+        [(left,)] = self.db.execute(
+            "update stock set count = count - 1 where item = ? returning count", (item,)
+        )
+        self.db.execute("insert into orders values (?, ?)", (order.id.bytes, order.model_dump_json()))
+        return left
+
+    @oarlock.query
+    def find(self, key: UUID) -> Order:
+        [(body,)] = self.db.execute("select body from orders where id = ?", (key.bytes,))
+        return Order.model_validate_json(body)
+
+
+SHOPS = {"objects": ObjectShop, "SQLite": SqliteShop}
+
+
+def new_order() -> Order:
+    lines = [Line(sku=f"sku-{number}", count=1, price=Decimal("9.50")) for number in range(3)]
+    return Order(id=uuid4(), customer="ann", placed=datetime.now(UTC), lines=lines)
+
+
+async def run_load(
+    place: Callable[[int, Order], Awaitable[int]],
+    find: Callable[[UUID], Awaitable[Order]],
+    name: str,
+    seconds: float,
+) -> tuple[int, float]:
+    """Return the number of completed calls, and the seconds that they took."""
+    load, known, numbers = LOADS[name], new_order(), itertools.count()
+    await place(0, known)
+    if await find(known.id) != known:
+        raise RuntimeError("an order has changed in the store")
+    began = time.monotonic()
+
+    async def call_repeatedly() -> None:
+        while time.monotonic() < began + seconds:
+            number = next(numbers)
+            await (place(number % load.items, new_order()) if load.items else find(known.id))
+
+    await asyncio.gather(*(call_repeatedly() for _ in range(load.callers)))
+    return next(numbers), time.monotonic() - began
+
+
+async def run_member(kind: str, name: str, directory: str, peers: str) -> None:
+    shop = SHOPS[kind]
+    async with oarlock.Replica(shop(), name=name, data_dir=directory, initial_cluster=peers) as replica:
+        await replica.wait_for_leader(60)
+        if leads := replica.is_leader:
+            await replica.submit(shop.fill)
+        print(json.dumps(leads), flush=True)
+        place, find = partial(replica.submit, shop.place), partial(replica.query, shop.find)
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            result = await run_load(place, find, *json.loads(line))
+            if replica.is_leader != leads:
+                raise RuntimeError("the leader has changed during the load")
+            print(json.dumps(result), flush=True)
+
+
+if __name__ == "__main__":
+    asyncio.run(run_member(*sys.argv[1:]))
