@@ -9,7 +9,6 @@ import signal
 from pathlib import Path
 
 import pytest
-import uvicorn
 
 import oarlock
 from oarlock.library.identity import BootstrapArguments
@@ -361,6 +360,8 @@ async def test_empty_members_join_one_that_was_restored(fleet, tmp_path, caplog)
 
 
 async def test_a_member_stops_waiting_when_uvicorn_is_told_to_stop(fleet, waits):
+    import uvicorn  # The tests of the built package run without it.
+
     server = uvicorn.Server(uvicorn.Config("unused:app", log_config=None))
     previous = signal.signal(signal.SIGTERM, server.handle_exit)
     try:

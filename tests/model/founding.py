@@ -1,6 +1,6 @@
-"""Candidates found a cluster with the product's `discovery.decide`, while their views of DNS differ.
+"""Empty members found a cluster with the product's `discovery.decide`, while their views of DNS differ.
 
-Each question to an address is a step of its own, so a candidate acts on replies of different ages.
+Each question to an address is a step of its own, so a member acts on replies of different ages.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Candidates never found two clusters, and do without any one rule or without the guarantee of DNS."""
+"""Empty members found two clusters only without one of the rules, or without the guarantee of DNS."""
 
 from __future__ import annotations
 

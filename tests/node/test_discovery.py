@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock.node import lobby
-from oarlock.node.discovery import Survey, decide, decide_as_initial
+from oarlock.node.discovery import Survey, decide, decide_as_initial, founding_has_failed
 from oarlock.node.survey import is_valid
 from oarlock.raft import Member
 from oarlock.transport import joining
@@ -81,3 +81,48 @@ async def test_a_host_that_drops_packets_does_not_hide_the_next_one(monkeypatch)
 
     asking = joining.ask_to_join(["http://a:1", "http://b:1"], ["http://c:1"], "c", timeout=600, ask=ask)
     assert await asyncio.wait_for(asking, 60) == response
+
+
+def test_only_the_first_member_founds_and_only_if_no_address_is_silent():
+    agreed = decide(A, survey_of(A, B)).agreed
+    survey = survey_of(replace(A, agreed=agreed), replace(B, agreed=agreed))
+    assert decide(A, survey).founders == (A.member, B.member)
+    assert not decide(B, survey).founders
+    assert not decide(A, survey._replace(silent={"c": ""})).founders
+
+
+def test_a_member_joins_the_only_cluster_that_has_a_leader():
+    one, other = replace(B, history=History(7), has_leader=True), replace(C, history=History(8))
+    assert decide(A, survey_of(A, one, other)).join == B.member.peer_urls
+    assert "an operator" in decide(A, survey_of(A, one, replace(other, has_leader=True))).waits_for
+
+
+def test_an_initial_member_has_no_fellow_in_another_cluster():
+    assert decide_as_initial(7, (A.member, B.member), survey_of(A, replace(B, history=History(8)))).join
+
+
+FOUNDER = replace(A, history=History(1), last_index=1)
+JOINED = replace(B, history=History(1), last_index=0)
+
+
+def test_a_founding_fails_without_its_founder_or_a_majority_of_its_voters():
+    assert founding_has_failed(A, (1, 8, 9), survey_of(FOUNDER, B))
+    assert not founding_has_failed(A, (1, 2, 9), survey_of(FOUNDER, B))
+    assert founding_has_failed(B, (), survey_of(JOINED, C))
+    assert not founding_has_failed(B, (), survey_of(JOINED, FOUNDER))
+
+
+@pytest.mark.parametrize(
+    "survey",
+    [
+        survey_of(FOUNDER, B)._replace(silent={"c": ""}),
+        survey_of(FOUNDER, B, older=("c",)),
+        survey_of(FOUNDER, replace(JOINED, last_index=2)),
+        survey_of(FOUNDER, replace(JOINED, last_index=None)),
+        survey_of(FOUNDER, replace(JOINED, history=History(1, id=5))),
+        survey_of(FOUNDER),
+        survey_of(B, C),
+    ],
+)
+def test_a_founder_keeps_its_id_while_anybody_may_have_entries(survey):
+    assert not founding_has_failed(A, (1, 8, 9), survey)

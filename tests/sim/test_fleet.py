@@ -86,17 +86,47 @@ def test_seven_voters_become_three():
     assert report.passed, report.failure
 
 
-def test_a_stopping_voter_waits_for_the_only_learner_while_that_is_busy():
+@pytest.mark.parametrize("trouble", ["pause", "isolate", "no workers"])
+def test_a_stopping_voter_waits_for_the_only_learner(trouble):
     def script(orchestrator, fleet):
         voter, learner = fleet.containers[0], orchestrator._add(1)[0]
-        learner.host.process.pause()
+        if trouble == "no workers":
+            learner.runtime.departure.is_near = True
+        else:
+            orchestrator._faults.inject(Fault(0.0, trouble, seconds=15.0), [learner])
+        orchestrator.wait(5.0)
         voter.stop()
-        orchestrator.wait(12.0)
-        learner.resume()
+        orchestrator.wait(9.0)
+        assert learner not in voters_of(fleet)
+        learner.runtime.departure.is_near = False
         orchestrator.until(lambda: "it runs" if voter.alive else "")
         assert learner in voters_of(fleet)
 
     play(script)
+
+
+def test_a_learner_that_stops_just_after_its_offer_passes_the_vote_on():
+    def script(orchestrator, fleet):
+        voter, (first, second) = fleet.containers[0], orchestrator._add(2)
+        orchestrator._faults.inject(Fault(0.0, "pause", seconds=3.0), [second])
+        voter.stop()
+        orchestrator._run_until(lambda: first.runtime.departure.offered_until > 0, 10.0)
+        first.stop()
+        orchestrator.until(lambda: "they run" if voter.alive or first.alive else "")
+        assert second in voters_of(fleet)
+
+    play(script)
+
+
+def test_a_member_that_only_restarts_keeps_its_vote():
+    def script(orchestrator, fleet):
+        voter = voters_of(fleet)[0]
+        voter.runtime.departure.is_restart = True
+        voter.stop()
+        orchestrator.until(lambda: "it runs" if voter.alive else "")
+        assert voter in voters_of(fleet)
+
+    play(script, members=4)
 
 
 def test_a_silent_voter_keeps_its_vote_for_long():

@@ -377,3 +377,18 @@ async def test_probes_tell_a_paused_process_from_a_running_and_a_dead_one(megaby
         await comes_true(lambda: keeps_reporting(True, 10))
         peer.signal(signal.SIGKILL)
         await comes_true(lambda: keeps_reporting(False, 3))
+
+
+@pytest.mark.processes
+async def test_a_connection_ends_if_only_a_kernel_or_a_proxy_acknowledges_it() -> None:
+    async with one_with_calls() as (one, _), peer_process(one) as peer:
+        link = one._links[2]
+        assert not any(link.drop_if_silent(-received) for received in range(3 * dialing.SILENT_CHECKS_MAX))
+        peer.signal(signal.SIGSTOP)
+        for _ in range(dialing.SILENT_CHECKS_MAX + 2):
+            one._silence_timer.cancel()
+            one._drop_silent_peers()
+        await status_with(one, 2, connected=False)
+        assert not link.status.has_exited
+        peer.signal(signal.SIGKILL)
+        await until(lambda: link.status.has_exited)

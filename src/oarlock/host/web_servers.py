@@ -8,21 +8,47 @@ change a global setting.
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
+import sys
+import threading
 from collections.abc import Awaitable
+from typing import Any
 
 from oarlock.errors import Stopped
 
 _POLL_SECONDS = 0.5
 
 
-def is_server_stopping() -> bool:
-    """Return whether the handler of SIGTERM belongs to a web server that is about to exit."""
+def _server_of(package: str) -> Any:
+    """Return the object whose method handles SIGTERM, if it belongs to this package; otherwise None."""
     server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
     packages = {cls.__module__.partition(".")[0] for cls in type(server).__mro__}
-    if "gunicorn" in packages:
-        return not getattr(server, "alive", True)
-    return "uvicorn" in packages and bool(getattr(server, "should_exit", False))
+    return server if package in packages else None
+
+
+def _is_worker_stopping() -> bool:
+    return not getattr(_server_of("gunicorn"), "alive", True)
+
+
+def _is_server_stopping() -> bool:
+    # Under gunicorn, uvicorn reports an aborted start as a failed boot, which would end all workers.
+    is_in_worker = os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn")
+    return _is_worker_stopping() or (
+        getattr(_server_of("uvicorn"), "should_exit", False) and not is_in_worker
+    )
+
+
+def exit_if_worker_stops() -> None:
+    """End a worker of gunicorn that was told to stop. An error in its boot would end the whole server."""
+    if _is_worker_stopping() and threading.current_thread() is threading.main_thread():
+        sys.exit(0)
+
+
+def is_worker_recycled() -> bool:
+    """Return whether this is a worker of gunicorn whose successor starts once it has exited."""
+    worker = _server_of("gunicorn")
+    return bool(getattr(worker, "nr", 0) >= getattr(worker, "max_requests", 1))
 
 
 async def unless_server_stops(starting: Awaitable[None]) -> None:
@@ -32,7 +58,7 @@ async def unless_server_stops(starting: Awaitable[None]) -> None:
 
     def check() -> None:
         nonlocal timer
-        if is_server_stopping():
+        if _is_server_stopping():
             deadline.reschedule(loop.time())
         else:
             timer = loop.call_later(_POLL_SECONDS, check)

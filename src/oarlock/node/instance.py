@@ -238,6 +238,7 @@ class MemberInstance:
             lambda join: self.joins.answer(join) if join.presence is None else locator.answer(join.presence)
         )
         self.parts.callback(self.transport.answer_joins, self.joins.answer)
+        self.parts.callback(locator.close)
         if settings.add_self and settings.join:
             self.parts.callback(runtime.spawn(locator.run()).cancel)
         if settings.bootstrap_expect:

@@ -23,7 +23,7 @@ from oarlock.node.planning import is_replaced
 from oarlock.node.ports import Environment, NodeSettings, NodeTransport
 from oarlock.node.rules import HistoryRelation, LossCause
 from oarlock.node.self_adding import is_trusted
-from oarlock.node.survey import ANSWER_SECONDS, canonical, is_valid, resolve, survey
+from oarlock.node.survey import canonical, is_valid, resolve, survey
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import Member, NodeId
 from oarlock.raft.membership import MEMBERS_MAX
@@ -36,9 +36,10 @@ _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.25, CONFLICT_SECONDS / 2
 """The pause between two surveys. The longest one keeps a conflict in the status without a gap."""
 _HINT_SECONDS = 15.0
 """How long an address is dialed in vain after a member was last found there."""
-_FIRST_ANSWER_SECONDS = 1.0
+_PROMPT_SECONDS = 1.0
+"""How long a busy member may delay the answers of the others."""
 _OFFER_SECONDS = 3.0
-"""How long a stopping voter usually takes at most to promote a learner that has answered it."""
+"""How long a voter usually takes at most to promote a learner that has answered it."""
 
 
 class Locator:
@@ -68,7 +69,7 @@ class Locator:
         self._is_only_one = not settings.join
         """Whether the latest survey has shown that no other process has this member's ID."""
         self._hints: dict[NodeId, tuple[Member, float]] = {}
-        self._answer_seconds = _FIRST_ANSWER_SECONDS
+        self._questions: dict[NodeId, asyncio.Task[Survey]] = {}
         self._clock = asyncio.get_running_loop().time
         runtime.configuration_observers.append(lambda configuration: self._use_hints())
 
@@ -78,7 +79,8 @@ class Locator:
         if is_valid(caller) and self._is_ours(caller):
             self._meet(caller)
             own = replace(own, connected=self._connected(), replaces_caller=self._has_replaced(caller))
-            if caller.is_stopping and own.may_vote and not self._runtime.raft.may_stand():
+            has_vote_to_give = caller.is_stopping or caller.member.id == self._runtime.leader_id
+            if has_vote_to_give and own.may_vote and not self._runtime.raft.may_stand():
                 self._runtime.departure.offered_until = self._clock() + _OFFER_SECONDS
         return HelloRejected("it is a member", RejectionCode.BUSY, presence=own)
 
@@ -114,13 +116,26 @@ class Locator:
         return result._replace(silent={**failures, **result.silent})
 
     async def ask_members(self, members: Collection[NodeId]) -> tuple[list[Presence], list[NodeId]]:
-        """Ask those of these members that are connected. Return their answers, and the silent ones."""
-        asked = {each.peer_urls[0]: each.id for each in self._connected() if each.id in members}
-        result = await survey(asked, self._presence(), self._environment, self._answer_seconds)
-        # One busy member must not delay the answers of the others. But perhaps all of them are slow.
-        was_short = self._answer_seconds == _FIRST_ANSWER_SECONDS
-        self._answer_seconds = ANSWER_SECONDS if was_short and result.silent else _FIRST_ANSWER_SECONDS
-        return [*filter(self._is_ours, result.found.values())], [asked[url] for url in result.silent]
+        """Return the prompt answers of these members, and the silent ones that may still be running.
+
+        An unanswered question stays open for the next call, because all members may be slow.
+        """
+        self._questions = {peer: task for peer, task in self._questions.items() if not task.done()}
+        for each in self._connected():
+            if each.id in members and each.id not in self._questions:
+                asking = survey(each.peer_urls, self._presence(), self._environment)
+                self._questions[each.id] = asyncio.create_task(asking)
+        asked = {peer: task for peer, task in self._questions.items() if peer in members}
+        if asked:
+            await asyncio.wait(asked.values(), timeout=_PROMPT_SECONDS)
+        results = {peer: task.result() for peer, task in asked.items() if task.done()}
+        found = [each for result in results.values() for each in result.found.values() if self._is_ours(each)]
+        silent = [peer for peer in members if peer not in results or results[peer].silent]
+        return found, [*filter(self._runtime.may_be_running, silent)]
+
+    def close(self) -> None:
+        for task in self._questions.values():
+            task.cancel()
 
     async def _ask(self, urls: list[str]) -> list[Presence]:
         """Return the members of this history at these addresses, and report those of any other."""
@@ -216,6 +231,7 @@ class Locator:
             claims_id=self._claims_id(),
             may_vote=self.own.may_vote and not self._runtime.is_faulty and not is_stopping,
             is_stopping=is_stopping,
+            may_stay=is_stopping and not self._runtime.departure.has_begun,
             last_index=self._runtime.raft.log.last_index,
             last_removed=removed[-1] if removed else 0,
         )

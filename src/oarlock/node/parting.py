@@ -1,7 +1,7 @@
 """Passes on the vote of a member with `bootstrap_expect` that stops, because it may never return.
 
-The member waits for a learner that is busy or still catching up. It does not wait for one that is stopping
-too, so a full stop is quick.
+The member waits for a learner that is busy, cut off or still catching up. It does not wait for one that has
+exited or is stopping too, so a full stop is quick.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def may_pass_vote(runtime: Runtime, expected: int) -> bool:
     if not _votes(runtime):
         return _is_on_offer(runtime)
     has_spare = configuration.joint or len(configuration.voters) > expected
-    return has_spare or any(map(runtime.is_connected, configuration.learners))
+    return has_spare or any(map(runtime.may_be_running, configuration.learners))
 
 
 async def pass_vote_on(runtime: Runtime, locator: Locator) -> None:
@@ -53,14 +53,15 @@ async def _take_step(runtime: Runtime, locator: Locator) -> bool:
     if runtime.failed.done() or runtime.removed.done():
         return False
     if not _votes(runtime):
-        return _is_on_offer(runtime) and _reaches_majority(runtime)
+        return _is_on_offer(runtime) and _may_have_majority(runtime)
     found, silent = await locator.ask_members(runtime.others)
     configuration = runtime.configuration
+    silent += [each.member.id for each in found if each.may_stay]
     facts = ClusterFacts(locator.own, configuration, runtime.configuration_index, found)
     others_stay = not all(each.is_stopping for each in found)
     if not _votes(runtime):
         return False
-    if _reaches_majority(runtime) and (others_stay or silent):
+    if _may_have_majority(runtime) and (others_stay or silent):
         if configuration.joint or runtime.node_id not in configuration.voters:
             return True  # The change that is in progress may need this member's acknowledgement.
         changes = parting_changes(facts)
@@ -86,8 +87,8 @@ def _is_on_offer(runtime: Runtime) -> bool:
     return asyncio.get_running_loop().time() < runtime.departure.offered_until
 
 
-def _reaches_majority(runtime: Runtime) -> bool:
+def _may_have_majority(runtime: Runtime) -> bool:
     voters = runtime.configuration.voters
-    return sum(each == runtime.node_id or runtime.is_connected(each) for each in voters) >= majority(
+    return sum(each == runtime.node_id or runtime.may_be_running(each) for each in voters) >= majority(
         len(voters)
     )

@@ -55,10 +55,8 @@ async def resolve(urls: Iterable[str], environment: Environment) -> tuple[list[s
     return list(dict.fromkeys(url for group in groups for url in group)), failures
 
 
-async def survey(
-    urls: Iterable[str], own: Presence, environment: Environment, seconds: float = ANSWER_SECONDS
-) -> Survey:
-    """Ask each of these addresses once, and give each this long to answer."""
+async def survey(urls: Iterable[str], own: Presence, environment: Environment) -> Survey:
+    """Ask each of these addresses once."""
     request = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, (), "", presence=own)
     send = environment.ask or partial(ask_member, ssl_client=environment.ssl_client)
     asked = list(urls)
@@ -69,7 +67,7 @@ async def survey(
     async def ask(url: str) -> None:
         address = parse_peer_url(url)
         try:
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout(ANSWER_SECONDS):
                 answer = await send(address, request)
         except TimeoutError:
             silent[url] = "no answer"

@@ -33,6 +33,8 @@ class Departure:
 
     is_near: bool = False
     """Whether the member expects to stop, and so takes no vote."""
+    has_begun: bool = False
+    """Whether the stop is certain. A shared member without workers may yet get a new one."""
     is_restart: bool = False
     """Whether it will start again at once, and so keeps its vote."""
     offered_until: float = -math.inf

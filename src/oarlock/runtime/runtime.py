@@ -811,6 +811,11 @@ class Runtime:
         status = self._transport.peer_status().get(member)
         return status is not None and status.connected
 
+    def may_be_running(self, member: NodeId) -> bool:
+        """Return whether another member has an address, and its process is not known to have exited."""
+        status = self._transport.peer_status().get(member)
+        return status is not None and bool(status.address) and not status.has_exited
+
     def secrets_differ(self) -> bool:
         """Return whether a peer is disconnected because it has another secret than this member."""
         return any(each.secrets_differ for each in self._transport.peer_status().values())

@@ -149,6 +149,8 @@ class Presence(msgspec.Struct, frozen=True, array_like=True):
     """With data: where its log ends."""
     replaces_caller: bool = False
     """In a reply to a member of the same history: whether that member has had another ID since."""
+    may_stay: bool = False
+    """With `is_stopping`: whether the next seconds may show that it stays after all."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=1):

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from oarlock.errors import OarlockError, RequestTimeout, Stopped, UsageError
 from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.host.concurrency.cleanups import shielded
+from oarlock.host.web_servers import is_worker_recycled
 from oarlock.library import type_reference
 from oarlock.library.access import CLOSED, NOT_STARTED, ClusterView, MemberAccess
 from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
@@ -116,7 +117,8 @@ class SharedLink(Link):
             await self.loop.create_unix_connection(lambda: channel, sock=connection)
             await asyncio.wait([channel.closed])
         except asyncio.CancelledError:
-            if self._heals and self._accepted is channel and not channel.is_closed:
+            is_connected = self._accepted is channel and not channel.is_closed
+            if self._heals and is_connected and not is_worker_recycled():
                 await self._wait_for_release(channel, connection)
             raise
         finally:

@@ -71,6 +71,7 @@ class SharedService(Service):
         server = await self._loop.create_unix_server(self.protocol, sock=listener)
         updating = asyncio.create_task(self._send_updates())
         await self._exit.wait()
+        self._departure.is_restart = bool(self._codes)  # These workers start the next process.
         updating.cancel()
         server.close()
         for connection in list(self.connections):
@@ -158,7 +159,6 @@ class SharedService(Service):
         deserted = codes.isdisjoint({own, self._greeting.code})
         if codes - {own} and (deserted or code_of(self._access.sources) != own):
             _log.warning("the code of the state machine has changed, so the shared member restarts")
-            self._departure.is_restart = True
             self._exit.set()
 
     @property

@@ -8,7 +8,7 @@ and they postpone the later faults. A target such as `n2` means the second conta
 bad_release     the first program exits as soon as its member has started, and is then corrected
 crash_founding  the targets crash at a random moment of the founding, and may move or lose their volumes
 move            the targets are killed, and restart at other addresses within `seconds`
-blue_green      new containers replace all old ones, which stop cleanly while a new one may pause
+blue_green      new containers replace all old ones, which stop cleanly while new ones may pause or be cut off
 scale           containers are added, or stop cleanly
 full_stop       all containers stop cleanly, which has to be quick, and restart at other addresses
 lose_two        two voters of five or more members are killed for good, ten seconds apart
@@ -170,6 +170,9 @@ class Orchestrator:
         new = self._add(self._fleet.parameters.bootstrap_expect + self._random.randint(0, 1))
         if self._random.random() < 0.7:
             self._faults.inject(Fault(0.0, "pause", seconds=_BUSY_SECONDS), [self._random.choice(new)])
+        elif self._random.random() < 0.7:
+            self._faults.inject(Fault(0.0, "isolate", seconds=2 * _BUSY_SECONDS), [*new])
+            self.wait(_BUSY_SECONDS)
         self._drain(old)
 
     def _scale(self) -> None:

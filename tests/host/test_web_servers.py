@@ -1,0 +1,36 @@
+"""What the signal handler of a worker of gunicorn reveals."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+from oarlock.host import web_servers
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def worker():
+    from gunicorn.config import Config  # The tests of the built package run without it.
+    from gunicorn.workers.sync import SyncWorker
+
+    worker = SyncWorker(1, 1, [], None, 30, Config(), None)
+    previous = signal.signal(signal.SIGTERM, worker.handle_exit)
+    yield worker
+    signal.signal(signal.SIGTERM, previous)
+    worker.tmp.close()
+
+
+def test_a_worker_that_is_told_to_stop_exits_without_a_failure(worker):
+    web_servers.exit_if_worker_stops()
+    signal.raise_signal(signal.SIGTERM)
+    with pytest.raises(SystemExit, match="0"):
+        web_servers.exit_if_worker_stops()
+
+
+def test_a_worker_is_recycled_after_its_last_request(worker):
+    assert not web_servers.is_worker_recycled()
+    worker.nr = worker.max_requests
+    assert web_servers.is_worker_recycled()
