@@ -16,9 +16,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from oarlock.errors import RequestError
+from oarlock.errors import RequestError, Stopped
 from oarlock.host.concurrency.background import hold
 from oarlock.host.concurrency.threads import Messenger, messenger
+from oarlock.host.web_servers import exit_if_worker_stops
 from oarlock.library.member.monitoring import check_health, make_collector
 from oarlock.library.members import MemberInfo
 from oarlock.library.replica import M
@@ -140,7 +141,11 @@ class Replica(ClusterHandle[M]):
 
     def start(self) -> None:
         """Recover the stored state and participate in the cluster. `with` calls `start` and `close`."""
-        wait(partial(self._start, messenger()), INSTEAD)
+        try:
+            wait(partial(self._start, messenger()), INSTEAD)
+        except Stopped:
+            exit_if_worker_stops()
+            raise
 
     def close(self) -> None:
         """Shut down. Pending requests fail with `Stopped`. The stored data is kept. Idempotent."""
