@@ -174,9 +174,14 @@ async def measure(
                 name, seconds if load.items and load.callers > 1 else min(seconds, SHORT_SECONDS)
             )
             results[name] = Result(calls / elapsed, (cpu_of_tree(os.getpid()) - before) / calls * 1e6)
-        if any(directory.glob("*/IDENTITY")) and not any(directory.rglob("*.snap")):
+        if lacks_snapshot(directory):
             print("warning: the run was too short for a snapshot", file=sys.stderr)
         return results
+
+
+def lacks_snapshot(directory: Path) -> bool:
+    """Return whether a directory has members of Oarlock, and none of them has written a snapshot."""
+    return any(directory.glob("*/IDENTITY")) and not any(directory.rglob("*.snap"))
 
 
 def find_postgres() -> Path | None:
