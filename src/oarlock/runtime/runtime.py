@@ -814,7 +814,8 @@ class Runtime:
     def may_be_running(self, member: NodeId) -> bool:
         """Return whether another member has an address, and its process is not known to have exited."""
         status = self._transport.peer_status().get(member)
-        return status is not None and bool(status.address) and not status.has_exited
+        # A custom transport need not report exits.
+        return bool(getattr(status, "address", "")) and not getattr(status, "has_exited", False)
 
     def secrets_differ(self) -> bool:
         """Return whether a peer is disconnected because it has another secret than this member."""

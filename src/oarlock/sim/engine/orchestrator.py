@@ -185,10 +185,13 @@ class Orchestrator:
 
     def _full_stop(self) -> None:
         containers = self._fleet.containers
+        # Until it is evicted, a member whose host has vanished looks like one that is only cut off.
+        has_vanished = len(cast(Configuration, self._fleet.configuration()).ids) > len(containers)
+        seconds = GRACE_SECONDS if has_vanished else _FULL_STOP_SECONDS
         for container in containers:
             self._world.after(self._random.uniform(0.0, 0.1), container.stop)
-        if not self._run_until(lambda: not any(each.alive for each in containers), _FULL_STOP_SECONDS):
-            self._fail(f"progress: a full stop takes more than {_FULL_STOP_SECONDS:g} s")
+        if not self._run_until(lambda: not any(each.alive for each in containers), seconds):
+            self._fail(f"progress: a full stop takes more than {seconds:g} s")
         self._restart(containers, 1.0, moves=True)
 
     def _lose_two(self) -> None:
