@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
+import logging
 import multiprocessing
 import resource
 import sqlite3
@@ -22,6 +23,7 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from pathlib import Path
+from statistics import mean, median
 from typing import Any
 
 import oarlock
@@ -30,6 +32,9 @@ from oarlock.server.processes import HOST, PortReservation
 
 ITEMS, CUSTOMERS, BULK, CALLERS = 1000, 50_000, 100_000, 500
 PATIENCE = 600.0
+ROUNDS = 10
+OBJECTS_MAX = 1_000_000
+"""Ten times as many would need 7 GB."""
 
 
 @dataclass
@@ -113,6 +118,7 @@ class Steps:
             cls(), snapshots=policy, request_timeout=PATIENCE, auto_upgrade=False, **options
         )
         self.numbers: Iterator[int] = itertools.count()
+        self.costs: list[float] = []
 
     async def start(self) -> str:
         await self.replica.start()
@@ -131,21 +137,26 @@ class Steps:
         await self.replica.submit(self.cls.place, order(next(self.numbers)))
 
     async def orders(self, count: int) -> str:
+        """Place orders from many callers. The remark covers all rounds so far."""
+
         async def call() -> None:
             for _ in range(count // CALLERS):
                 await self.place()
 
-        await self.until_idle()
         began = time.process_time()
         await asyncio.gather(*(call() for _ in range(CALLERS)))
-        return f"{(time.process_time() - began) / count * 1e6:.0f} µs of CPU time for an order"
+        self.costs.append((time.process_time() - began) / count * 1e6)
+        return (
+            f"CPU time of an order: mean {mean(self.costs):.0f} µs, median round {median(self.costs):.0f} µs"
+        )
 
-    async def until_idle(self) -> None:
+    async def settle(self) -> str:
         """Wait for the checksums of the filled rows, which are no cost of the next orders."""
         used = -1.0
         while time.process_time() - used > 0.05:
             used = time.process_time()
             await asyncio.sleep(2)
+        return ""
 
     async def failure(self) -> str:
         before = await self.replica.query(self.cls.books)
@@ -161,7 +172,7 @@ class Steps:
             waits.append(time.monotonic() - began)
             await asyncio.sleep(0.02)
         await task
-        return f"median call {sorted(waits)[len(waits) // 2]:.3f} s, slowest {max(waits):.3f} s"
+        return f"median call {median(waits):.3f} s, slowest {max(waits):.3f} s"
 
     async def nothing(self) -> str:
         return await self.under_calls(asyncio.sleep(3))
@@ -187,6 +198,8 @@ class Steps:
 
 
 def serve(pipe: Connection, cls: Any, options: dict[str, Any]) -> None:
+    logging.disable()
+
     async def run() -> None:
         steps = Steps(cls, options)
         while True:
@@ -195,7 +208,7 @@ def serve(pipe: Connection, cls: Any, options: dict[str, Any]) -> None:
             remark = await getattr(steps, step)(*arguments)
             peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss >> 10
             pipe.send(
-                f"{options['name']} {step:10}{time.process_time() - cpu:6.1f} CPU s"
+                f"{options['name']:8}{step:10}{time.process_time() - cpu:6.1f} CPU s"
                 f"{time.monotonic() - began:7.1f} s{peak:6} MiB at most  {remark}"
             )
 
@@ -206,6 +219,8 @@ class Member:
     """A member's process, which begins with the step `start`."""
 
     def __init__(self, stack: ExitStack, cls: Any, directory: Path, name: str, **options: Any) -> None:
+        self._arguments = stack, cls, directory, name
+        self._options = options.copy()
         context = multiprocessing.get_context("spawn")
         self.pipe, theirs = context.Pipe()
         options |= {"name": name, "data_dir": directory / name}
@@ -224,36 +239,48 @@ class Member:
         self.pipe.send((step, arguments))
         self.report()
 
+    def restarted(self) -> Member:
+        self.kill()
+        member = Member(*self._arguments, **self._options)
+        member.report()
+        return member
+
     def kill(self) -> None:
         self.process.kill()
         self.process.join()
 
 
-def measure(cls: Any, options: argparse.Namespace) -> None:
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.directory)))
-        ports = stack.enter_context(closing(PortReservation()))
-        urls = {name: f"http://{HOST}:{ports.take()}" for name in "abc"}
-        first = Member(stack, cls, directory, "a", initial_cluster={"a": urls["a"]})
-        first.report()
-        first.do("fill", options.rows)
-        first.do("orders", options.orders)
-        for step in ("failure", "nothing", "snapshot"):
-            first.do(step)
-        if cls is not Objects:
-            first.do("checksums")
-        first.kill()
-        members = [Member(stack, cls, directory, "a", initial_cluster={"a": urls["a"]}, add_self=True)]
-        members[0].report()
-        if cls is not Objects:
-            for name in "bc":
-                members.append(
-                    Member(stack, cls, directory, name, join=urls["a"], peer_url=urls[name], add_self=True)
-                )
-                members[0].do("grow", len(members))
-                members[-1].report()
-            for member in members:
-                member.do("index")
+def measure(stack: ExitStack, options: argparse.Namespace) -> None:
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.directory)))
+    ports = stack.enter_context(closing(PortReservation()))
+    urls = {name: f"http://{HOST}:{ports.take()}" for name in ("objects", "sqlite", "second", "third")}
+
+    def filled(cls: Any, name: str, rows: int) -> Member:
+        member = Member(stack, cls, directory, name, initial_cluster={name: urls[name]}, add_self=True)
+        member.report()
+        member.do("fill", rows)
+        member.do("settle")
+        return member
+
+    objects = filled(Objects, "objects", min(options.rows, OBJECTS_MAX))
+    tables = filled(IndexedTables, "sqlite", options.rows)
+    for member in [objects, tables] * ROUNDS:  # They take turns, so that both meet the same conditions.
+        member.do("orders", options.orders // ROUNDS)
+    if options.rows <= OBJECTS_MAX:
+        objects.do("failure")
+        objects.do("snapshot")
+        objects = objects.restarted()
+    objects.kill()
+    for step in ("failure", "nothing", "snapshot", "checksums"):
+        tables.do(step)
+    members = [tables.restarted()]
+    for name in ("second", "third"):
+        joining = {"join": urls["sqlite"], "peer_url": urls[name], "add_self": True}
+        members.append(Member(stack, IndexedTables, directory, name, **joining))
+        members[0].do("grow", len(members))
+        members[-1].report()
+    for member in members:
+        member.do("index")
 
 
 def main() -> None:
@@ -261,13 +288,10 @@ def main() -> None:
     parser.add_argument("--rows", type=int, default=1_000_000, help=f"a multiple of {BULK}")
     parser.add_argument("--orders", type=int, default=50_000, help="how many single orders follow")
     parser.add_argument("--directory", type=Path)
-    parser.add_argument("--only", choices=["objects", "sqlite"])
     options = parser.parse_args()
     print(f"SQLite {sqlite3.sqlite_version}")
-    for kind, cls in {"sqlite": IndexedTables, "objects": Objects}.items():
-        if options.only in (None, kind):
-            print(f"{kind}:", flush=True)
-            measure(cls, options)
+    with ExitStack() as stack:
+        measure(stack, options)
 
 
 if __name__ == "__main__":
