@@ -54,6 +54,16 @@ class Script(oarlock.SqliteMachine):
         return [*map(list, self.db.execute(sql))]
 
 
+class SharingScript(Script):
+    """Its schema lets a batch share one transaction."""
+
+    schema = Script.schema.replace("deferrable initially deferred", "")
+
+
+class RollingScript(Script):
+    schema = SharingScript.schema.replace("unique", "unique on conflict ROLLBACK")
+
+
 class Bank(oarlock.SqliteMachine):
     schema = """
         create table accounts (name text primary key, cents integer check (cents >= 0));

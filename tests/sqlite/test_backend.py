@@ -17,7 +17,7 @@ from oarlock.batteries import Counter
 from oarlock.machine import CaptureFailed, encode_in_session, encode_open
 from oarlock.machine.versions import NewerVersion, encode_switch
 from oarlock.sqlite.checksums import add_checksums
-from tests.sqlite.members import Bank, IndexedBank, Member, Script
+from tests.sqlite.members import Bank, IndexedBank, Member, Script, SharingScript
 
 FORMAT_3 = Path(__file__).with_name("format-3.snapshot.gz")
 """An `IndexedBank` at version 2, after one transfer in session 2. Never write it again."""
@@ -147,22 +147,56 @@ def test_an_upgrade_replaces_a_table_without_deleting_what_refers_to_it() -> Non
     assert member.run("delete from parents", "select * from children") == []
 
 
+def test_a_replaced_table_issues_no_key_again() -> None:
+    member = migrated_family(
+        "create table new (id integer primary key autoincrement)",
+        "insert into new select id from children where age > 18",
+        "drop table children",
+        "alter table new rename to children",
+    )
+    assert member.submit(Script.insert, "insert into children default values") == 2
+
+
+def test_an_upgrade_cannot_leave_a_reference_to_a_missing_table() -> None:
+    with pytest.raises(IncompatibleCode, match="missing table former"):
+        migrated_family("delete from children", "alter table parents rename to former", "drop table former")
+
+
+def test_what_another_sqlite_has_computed_for_an_index_is_computed_again() -> None:
+    other = Member(Script())
+    other.adapter.backend.engine = "SQLite 3.99.0"
+    other.adapter.backend.store.copy._writer.raw.create_function("round", 1, lambda _: 7, deterministic=True)
+    other.run("create table t (a, b as (round(a + 1)))", "insert into t values (2.2)")
+    other.run("create index rounded on t (round(a))", "create index generated on t (b)")
+    rows = other.restarted().run("select a from t where round(a) = 2", "select a from t where b = 3")
+    assert rows == [[2.2], [2.2]]
+
+
+@pytest.mark.parametrize("column", ["text default true", "text as (json_extract(name, '$.a'))"])
+def test_a_column_that_sqlite_dislikes_prevents_no_snapshot(column: str) -> None:
+    member = Member(Script())
+    member.run("insert into parents values (1, 'ann')", f"alter table parents add more {column}")
+    assert member.restarted().sums() == member.sums()
+
+
 def test_an_upgrade_cannot_break_a_foreign_key() -> None:
     with pytest.raises(IncompatibleCode, match="children refers to a missing row of parents"):
         migrated_family("delete from parents")
 
 
-@pytest.mark.parametrize("way", ["raises", "catches", "in a session", "upgrades"])
+@pytest.mark.parametrize("way", ["raises", "catches", "in a session", "in a batch", "upgrades"])
 def test_a_full_database_is_never_a_result(way: str) -> None:
-    member = Member(IndexedBank() if way == "upgrades" else Script())
+    member = Member(IndexedBank() if way == "upgrades" else SharingScript())
     [session] = member.apply(encode_open(60_000))
     member.adapter.backend.store.copy._writer.run("pragma max_page_count = 1")
     if way == "upgrades":
         call = encode_switch(2)
     else:
         call = member.encode(Script.run, ["insert into notes values ('a', zeroblob(99999))"], way != "raises")
+    calls = {"in a session": [encode_in_session(call, session, 1, 1)], "in a batch": [call, call]}
     with pytest.raises(DiskFailure, match="disk is full") as caught:
-        member.apply(encode_in_session(call, session, 1, 1) if way == "in a session" else call)
+        member.apply(*calls.get(way, [call]))
+    assert way == "upgrades" or "skip=" in str(caught.value)
     assert not isinstance(caught.value, DiskFull)
     with pytest.raises(CaptureFailed):
         member.snapshot()
@@ -181,8 +215,13 @@ def test_a_damaged_page_gets_into_no_snapshot_and_stops_the_member(tmp_path: Pat
         member.apply(encode_open(1000))
 
 
-def test_checksums_do_not_fill_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    usage = shutil.disk_usage(".")._replace(free=20_000)
-    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
-    with pytest.raises(CaptureFailed, match="twice the database's size"):
+@pytest.mark.parametrize(
+    ("free", "reason"), [([20_000], "twice the database's"), ([10**9, 10], "nearly full")]
+)
+def test_checksums_do_not_fill_the_disk(
+    monkeypatch: pytest.MonkeyPatch, free: list[int], reason: str
+) -> None:
+    usage, left = shutil.disk_usage("."), iter(free)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=next(left)))
+    with pytest.raises(CaptureFailed, match=reason):
         Member(Bank()).sums()

@@ -52,7 +52,9 @@ def test_a_command_cannot_assign_an_attribute() -> None:
     assert (member.machine.count, member.rows()) == (0, {})
 
 
-@pytest.mark.parametrize("value", [Counter(), [], {}, set(), itertools.count()], ids=type)
+@pytest.mark.parametrize(
+    "value", [Counter(), [], {}, set(), itertools.count(), ([],), type("Box", (), {})()], ids=type
+)
 def test_batteries_and_mutable_attributes_are_refused(value: Any) -> None:
     with pytest.raises(UsageError, match="keep the data in a table"):
         Script().more = value

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 import sqlite3
 from contextlib import closing
+from datetime import date
+from http import HTTPMethod, HTTPStatus
 from typing import Any
 
 import pytest
@@ -13,14 +15,14 @@ import oarlock
 from oarlock import CommandFailed, UsageError
 from oarlock.machine.clock import QueryClock
 from tests.settings import seed_or
-from tests.sqlite.members import Member, Script
+from tests.sqlite.members import Member, RollingScript, Script, SharingScript
 
 ANN, BOB = "insert into parents values (1, 'ann')", "insert into parents values (2, 'bob')"
 
 
-@pytest.fixture
-def member() -> Member:
-    return Member(Script())
+@pytest.fixture(params=[Script, SharingScript])
+def member(request: pytest.FixtureRequest) -> Member:
+    return Member(request.param())
 
 
 @pytest.mark.parametrize(
@@ -54,6 +56,10 @@ def member() -> Member:
         (f"update parents set id = {2**63 - 1}", "at random"),
         ("insert or rollback into parents values (2, 'ann')", "UNIQUE"),
         ("insert into children values (1, 99, 5)", "FOREIGN KEY"),
+        (f"insert into children values ({2**63 - 2}, 1, 1)", "at random"),
+        ("; /**/ create table t (a unique on conflict rollback)", "only `schema` and upgrades"),
+        ("alter table notes add p references parents deferrable initially deferred", "only `schema`"),
+        ("with t as (select 1) INSERT/**/Or -- \n RollBack into parents values (2, 'ann')", "UNIQUE"),
         ("select 1; select 2", "one statement"),
     ],
 )
@@ -111,6 +117,7 @@ def test_the_last_rowid_does_not_depend_on_earlier_commands(member: Member) -> N
     for each in (member.restarted(), member):
         assert each.run("select last_insert_rowid(), changes()") == [[0, 1]]
         assert each.submit(Script.insert, "insert or ignore into parents values (7, 'bob')") is None
+        assert each.submit(Script.insert, f"with t as (select 1) {BOB} on conflict do nothing") is None
         assert each.submit(Script.insert, f"{BOB} on conflict do update set name = 'rob'") == 0
 
 
@@ -137,13 +144,57 @@ def test_rows_are_read_on_demand_and_beside_nested_commands() -> None:
         def move(self) -> int:
             for (name,) in self.db.execute("delete from parents returning name"):
                 self.run([f"insert into notes values ('{name}', 0)"])
-            endless = self.db.execute("with n (i) as (select 7 union all select i from n) select i from n")
+            endless = self.db.execute(
+                "with n (is_returning) as (select 7 union all select 7 from n) select * from n"
+            )
             return endless.fetchone()[0]
 
     machine = Moving()
     machine.run([ANN, BOB])
     assert machine.move() == 7
     assert machine.select("select key from notes where value = 0") == [["ann"], ["bob"]]
+
+
+@pytest.mark.parametrize(("cls", "commits"), [(SharingScript, 2), (Script, 4), (RollingScript, 4)])
+def test_commands_share_a_commit_only_where_that_makes_no_difference(cls: Any, commits: int) -> None:
+    member, seen = Member(cls()), list[str]()
+    member.adapter.backend.store.copy._writer.raw.set_trace_callback(seen.append)
+    member.apply(*(member.encode(Script.run, [sql]) for sql in (ANN, "drop table notes", BOB, "select 1")))
+    assert sum(each.startswith("commit") for each in seen) == commits
+
+
+def test_an_exhausted_counter_is_no_full_disk(member: Member) -> None:
+    with pytest.raises(CommandFailed, match="at random"):
+        member.run(
+            *(f"insert into children (id) values ({key})" for key in (2**63 - 1, "null")), catches=True
+        )
+
+
+@pytest.mark.parametrize(
+    ("value", "error"),
+    [
+        (2**63, "OverflowError"),
+        ("\ud800", "UnicodeEncodeError"),
+        (date.min, "UsageError"),
+        ([], "UsageError"),
+    ],
+)
+def test_a_bad_parameter_fails_alike_whatever_is_cached(value: Any, error: str) -> None:
+    class Binding(Script):
+        @oarlock.command
+        def bind(self) -> None:
+            self.db.execute("select ?", (1,))
+            for _ in self.db.execute("values (1), (2), (3)"):
+                self.db.execute("select ?", (value,))
+
+    with pytest.raises(CommandFailed, match=error):
+        Member(Binding()).submit(Binding.bind)
+
+
+def test_enums_and_booleans_are_bound_as_their_values() -> None:
+    values = {"a": HTTPStatus.OK, "b": HTTPMethod.GET, "c": True, "d": bytearray(b"x"), "e": None, "f": 0.5}
+    row = Script().db.execute("select :a, :b, :c, :d, :e, :f", values).fetchone()
+    assert row == (200, "GET", 1, b"x", None, 0.5)
 
 
 def random_statement(dice: random.Random) -> str:
@@ -153,6 +204,8 @@ def random_statement(dice: random.Random) -> str:
         [
             *[f"insert or {conflict} into parents (name) values ('{name}'), ('{number}')"] * 2,
             f"insert or {conflict} into children values (null, {number}, {dice.randint(-1, 9)}) returning id",
+            f"insert into parents (name) values ('{name}')",
+            f"insert into parents (id) values ({number}), ('no integer')",
             "insert into children select null, max(id), 3 from parents",
             f"update or {conflict} children set age = age - 1 where id % 7 = {number}",
             f"delete from parents where name = '{name}' or id = {number}",
@@ -179,12 +232,16 @@ def run_plainly(path: Any, statements: list[str], catches: bool) -> list[Any] | 
         return rows
 
 
-@pytest.mark.parametrize("seed", range(seed_or(1), seed_or(1) + 8))
-def test_the_rows_are_those_of_plain_sqlite_across_snapshots_and_restarts(tmp_path: Any, seed: int) -> None:
+@pytest.mark.parametrize("seed", range(seed_or(1), seed_or(1) + 4))
+@pytest.mark.parametrize("cls", [Script, SharingScript, RollingScript])
+@pytest.mark.slow
+def test_the_rows_are_those_of_plain_sqlite_across_snapshots_and_restarts(
+    tmp_path: Any, seed: int, cls: Any
+) -> None:
     dice, path = random.Random(seed), tmp_path / "plain.db"
     with closing(sqlite3.connect(path)) as plain:
-        plain.executescript(f"pragma synchronous = off; {Script.schema}")
-    member, steady = Member(Script(), tmp_path), Member(Script())
+        plain.executescript(f"pragma synchronous = off; {cls.schema}")
+    member, steady = Member(cls(), tmp_path), Member(cls())
     snapshot, log, outcomes = member.snapshot(), [], set()
     for _ in range(30):
         batch = [
@@ -193,12 +250,13 @@ def test_the_rows_are_those_of_plain_sqlite_across_snapshots_and_restarts(tmp_pa
         ]
         calls = [member.encode(Script.run, *each) for each in batch]
         log += calls
-        steady.apply(*calls)
+        for call in calls:
+            steady.apply(call)
         results = [None if isinstance(each, CommandFailed) else each for each in member.apply(*calls)]
         assert results == [run_plainly(path, *each) for each in batch]
         outcomes.update(map(type, results))
         if dice.random() < 0.25:
-            member = Member(Script(), tmp_path).load(snapshot)
+            member = Member(cls(), tmp_path).load(snapshot)
             member.apply(*log)
         if dice.random() < 0.25:
             snapshot, log = member.snapshot(), []

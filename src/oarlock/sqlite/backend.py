@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext
 from contextvars import copy_context
 from itertools import chain
 from pathlib import Path
@@ -41,6 +42,7 @@ _SWITCH_NAME = msgspec.msgpack.encode(SWITCH)
 
 
 class _Head(msgspec.Struct, array_like=True):
+    engine: str
     schema: str
     version: int
     now: int
@@ -100,7 +102,11 @@ class SqliteBackend(Backend):
     # ---- Commands and upgrades
 
     def apply(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        return run_steps(self._steps(dispatch, commands, applied_index))
+        def dispatch_batch(batch: Sequence[Command], index: int) -> list[Any]:
+            with self.store.copy.batch() if len(batch) > 1 else nullcontext():
+                return dispatch(batch, index)
+
+        return run_steps(self._steps(dispatch_batch, commands, applied_index))
 
     def _steps(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> Steps:
         self.check_storage()
@@ -166,7 +172,15 @@ class SqliteBackend(Backend):
     ) -> Capture:
         built_in = msgspec.Raw(extensions.encode()) if extensions.level else None
         head = msgspec.msgpack.encode(
-            (self.store.schema, version, sessions.now, sessions.stored(extensions.level), decimal, built_in)
+            (
+                self.engine,
+                self.store.schema,
+                version,
+                sessions.now,
+                sessions.stored(extensions.level),
+                decimal,
+                built_in,
+            )
         )
         return self._capture(_MAGIC + len(head).to_bytes(_SIZE_BYTES) + head)
 
@@ -192,9 +206,18 @@ class SqliteBackend(Backend):
                 f"{code_version}. The cluster has switched and cannot be downgraded: run the newer code"
             )
         check_unedited(label, self.store.schema, head.schema)
+        copy = self.store.load(database)
+        if head.engine != self.engine:
+            try:
+                copy.adopt_from_other_sqlite()
+            except sqlite3.Error as error:
+                copy.close()
+                raise IncompatibleCode(
+                    f"{self.engine} cannot rebuild the indexes of {label} ({error}): run {head.engine}"
+                ) from None
         return DecodedSnapshot(
             Sessions.from_records(head.now, head.sessions),
-            self.store.load(database),
+            copy,
             head.version,
             extensions=head.extensions,
             decimal=head.decimal,

@@ -17,7 +17,7 @@ from tempfile import mkdtemp
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots.state_sums import StateSums
 from oarlock.sqlite.checksums import add_checksums
-from oarlock.sqlite.connection import connect
+from oarlock.sqlite.connection import code_of, connect
 from oarlock.sqlite.resources import Resources
 from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
 
@@ -72,11 +72,9 @@ class DatabaseCapture:
             raise CaptureFailed("the capture was abandoned")
         with self._reporting(), held:
             with closing(connect(path)) as copy:
-                self._reader.backup(copy, pages=_STEP_PAGES, progress=lambda *_: self._check_open())
+                self._reader.backup(copy, pages=_STEP_PAGES, progress=lambda *_: self._check_progress(path))
             with closing(connect(path)) as copy:
                 copy.execute("pragma journal_mode = delete")
-            self._reader.execute("rollback")
-            self._reader.execute("pragma wal_checkpoint(passive)")  # Otherwise, the next command has to.
 
     def close(self) -> None:
         self._is_closed = True
@@ -85,6 +83,12 @@ class DatabaseCapture:
     def _check_open(self) -> None:
         if self._is_closed:
             raise CaptureFailed("the capture was abandoned")
+
+    def _check_progress(self, path: Path) -> None:
+        self._check_open()
+        # SQLite's WAL or another capture may be taking the room that commands need.
+        if shutil.disk_usage(path).free < self.disk_bytes / 4:
+            raise OSError("the disk is nearly full")
 
     @contextmanager
     def _copied(self) -> Iterator[Path]:
@@ -112,6 +116,12 @@ def _check_pages(path: Path) -> None:
     """Keep a damaged database out of a snapshot, which would replace the log that can still rebuild it."""
     with closing(connect(path)) as copy:
         copy.execute("pragma ignore_check_constraints = on")
-        finding = copy.execute("pragma quick_check(1)").fetchone()[0]
-    if finding != "ok":
+        try:
+            finding = copy.execute("pragma quick_check(1)").fetchone()[0]
+        except sqlite3.Error as error:
+            if code_of(error) in (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG):
+                return  # A generated column has failed, after all pages were found intact.
+            raise
+    # The other findings are about values, such as a default of the wrong type, which every member has.
+    if finding.startswith("*** in database"):
         raise sqlite3.DatabaseError(f"it is damaged ({finding!r}): restart the member, which rebuilds it")

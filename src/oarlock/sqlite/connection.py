@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import islice
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -16,6 +16,7 @@ from weakref import WeakSet
 
 from oarlock.errors import DiskFailure, UsageError
 from oarlock.sqlite.rules import Rules
+from oarlock.sqlite.statements import Statement, examine, plain_parameters
 
 T = TypeVar("T")
 
@@ -29,6 +30,20 @@ _ERRORS_OF_STATEMENTS = {
     sqlite3.SQLITE_MISUSE,
     sqlite3.SQLITE_RANGE,
 }
+_CONFLICTS = {
+    sqlite3.SQLITE_CONSTRAINT_CHECK,
+    sqlite3.SQLITE_CONSTRAINT_NOTNULL,
+    sqlite3.SQLITE_CONSTRAINT_PRIMARYKEY,
+    sqlite3.SQLITE_CONSTRAINT_ROWID,
+    sqlite3.SQLITE_CONSTRAINT_UNIQUE,
+}
+"""The errors to which OR ROLLBACK applies."""
+ROWID_LIMIT = 2**63 - 2**32
+"""After the highest rowid, SQLite chooses one at random, or reports a full disk. This leaves a margin."""
+ROWID_TOO_HIGH = (
+    f"an INTEGER PRIMARY KEY must be below {ROWID_LIMIT}, because SQLite would soon choose keys at random: "
+    "use a lower key, or a table WITHOUT ROWID"
+)
 _CACHE_KIB = 16 << 10
 """The page cache of a connection, and the memory in which it sorts."""
 
@@ -77,14 +92,17 @@ class Connection:
 
     Attributes:
         failure: The local error after which every statement fails.
-        rolled_back_by: The error with which SQLite has ended the transaction, as for INSERT OR ROLLBACK.
-            Further statements fail, because each would be committed on its own.
+        doom: Why the running command fails whatever it catches, as after INSERT OR ROLLBACK; or "".
+        is_migrating: Whether the statements are those of the schema or of an upgrade.
+        may_have_new_schema: Is set by each CREATE, ALTER and DROP.
     """
 
     def __init__(self, path: Path, *, writes: bool) -> None:
         self._path, self._writes = path, writes
         self.failure: DiskFailure | None = None
-        self.rolled_back_by: str | None = None
+        self.doom = ""
+        self.is_migrating = False
+        self.may_have_new_schema = True
         self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
         self._rules = Rules()
         self.raw = connect(path)
@@ -110,32 +128,42 @@ class Connection:
 
     def execute(self, sql: str, parameters: Any, *, at_once: bool = False) -> Cursor:
         """Run a statement of the application. Its rows are read on demand, unless `at_once` is true."""
-        cursor = self._call(self.raw.execute, sql, parameters)
-        if cursor.description is None:
-            return Cursor(cursor, ())
+        statement = examine(sql)
+        cursor = self._start(statement, plain_parameters(parameters))
+        if cursor.description is not None and not statement.has_returning:
+            if at_once:
+                return Cursor(self._call(cursor.fetchall), cursor.description)
+            self._cursors.add(cursor)
+            return Cursor(iter(lambda: self._call(cursor.fetchone), None), cursor.description)
         # An unfinished write would prevent the savepoint of a nested command.
-        if at_once or "returning" in sql.lower():
-            return Cursor(cursor, self._call(cursor.fetchall))
-        self._cursors.add(cursor)
-        return Cursor(cursor, iter(lambda: self._call(cursor.fetchone), None))
+        rows = self._call(cursor.fetchall) if statement.has_returning else ()
+        count = self.run("select changes()")[0][0] if statement.begins_with_cte else cursor.rowcount
+        return Cursor(rows, cursor.description, count, cursor.lastrowid if count else None)
+
+    def _start(self, statement: Statement, parameters: Any) -> sqlite3.Cursor:
+        if statement.needs_own_transactions and not self.is_migrating:
+            raise UsageError("only `schema` and upgrades can define anything with DEFERRED or ROLLBACK")
+        self.may_have_new_schema |= statement.changes_schema
+        try:
+            cursor = self._call(self.raw.execute, statement.sql, parameters)
+        except sqlite3.IntegrityError as error:
+            if statement.rolls_back and error.sqlite_errorcode in _CONFLICTS:
+                self._note_rollback(error)
+            raise
+        if (cursor.lastrowid or 0) >= ROWID_LIMIT:
+            self.doom = ROWID_TOO_HIGH
+            self.check()
+        return cursor
 
     def executemany(self, sql: str, rows: Iterable[Any]) -> Cursor:
-        return Cursor(self._call(self.raw.executemany, sql, self._while_usable(rows)), ())
-
-    def _while_usable(self, rows: Iterable[T]) -> Iterator[T]:
-        for row in rows:
-            self.check()  # A generator may have run statements of its own.
-            yield row
+        return Cursor((), None, sum(max(self.execute(sql, row).rowcount, 0) for row in rows))
 
     def check(self) -> None:
         """Raise if the application has caught an error from which it cannot recover."""
         if self.failure is not None:
             raise self.failure
-        if self.rolled_back_by is not None:
-            raise UsageError(
-                f"SQLite has rolled the whole command back ({self.rolled_back_by}): to continue after this "
-                "error, use ABORT instead of ROLLBACK"
-            )
+        if self.doom:
+            raise UsageError(self.doom)
 
     def _call(self, function: Callable[..., T], *arguments: Any) -> T:
         self.check()
@@ -144,9 +172,15 @@ class Connection:
             return function(*arguments)
         except (sqlite3.Error, MemoryError) as error:
             if self._writes and not self.raw.in_transaction:
-                self.rolled_back_by = str(error)
+                self._note_rollback(error)
             self._examine(error)
             raise
+
+    def _note_rollback(self, error: Exception) -> None:
+        self.doom = (
+            f"an error has rolled the whole command back ({error}): to continue after this error, use ABORT "
+            "instead of ROLLBACK"
+        )
 
     def _examine(self, error: Exception) -> None:
         """Raise another exception if an error is a refusal, or is local to this member."""
@@ -184,11 +218,11 @@ class Cursor:
 
     __slots__ = ("_rows", "description", "lastrowid", "rowcount")
 
-    def __init__(self, cursor: sqlite3.Cursor, rows: Iterable[Any]) -> None:
+    def __init__(
+        self, rows: Iterable[Any], description: Any, rowcount: int = -1, lastrowid: int | None = None
+    ) -> None:
         self._rows = iter(rows)
-        self.description = cursor.description
-        self.rowcount = cursor.rowcount
-        self.lastrowid = cursor.lastrowid if self.rowcount else None
+        self.description, self.rowcount, self.lastrowid = description, rowcount, lastrowid
 
     def __iter__(self) -> Self:
         return self

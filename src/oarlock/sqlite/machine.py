@@ -7,19 +7,20 @@ import os
 from collections.abc import (
     Callable,
     Iterable,
-    Iterator,
     Mapping,
-    MutableMapping,
-    MutableSequence,
-    MutableSet,
     Sequence,
 )
 from contextlib import closing
-from pathlib import Path
-from random import Random
+from datetime import date, time, timedelta, tzinfo
+from enum import Enum
+from logging import Logger
+from numbers import Number
+from pathlib import Path, PurePath
+from re import Pattern
 from tempfile import TemporaryDirectory
-from types import MethodType, SimpleNamespace
+from types import MethodType, NoneType
 from typing import TYPE_CHECKING, Any, ClassVar, Self
+from uuid import UUID
 
 from oarlock.errors import StorageError, UsageError
 from oarlock.host.durability import sync, sync_name
@@ -27,6 +28,7 @@ from oarlock.machine.clock import CommandClock, running_extensions
 from oarlock.machine.declare import StateMachine, hooks_of, kind_of, upgrades_of
 from oarlock.machine.direct_calls import Transactional, nested_database_error
 from oarlock.machine.ports import CaptureFailed
+from oarlock.machine.values.graph import attributes
 from oarlock.machine.versions import at_version, current_version, declared_by
 from oarlock.sqlite.backend import SqliteBackend
 from oarlock.sqlite.capture import DatabaseCapture
@@ -36,14 +38,20 @@ from oarlock.sqlite.store import Store
 Parameters = Sequence[Any] | Mapping[str, Any]
 
 _ONLY_STATE = "because the database is the only state that is undone and stored"
-_MUTABLE = (
-    MutableSequence,
-    MutableMapping,
-    MutableSet,
-    Iterator,
-    Random,
-    SimpleNamespace,
-    functools.cached_property,
+_IMMUTABLE = (
+    NoneType,
+    Number,
+    str,
+    bytes,
+    range,
+    Enum,
+    date,
+    time,
+    timedelta,
+    tzinfo,
+    UUID,
+    PurePath,
+    Pattern,
 )
 
 
@@ -150,7 +158,7 @@ class SqliteMachine(StateMachine, Transactional):
     if not TYPE_CHECKING:  # A type checker would otherwise accept an assignment to any name.
 
         def __setattr__(self, name, value):
-            if not name.startswith("_SqliteMachine__"):
+            if not name.startswith(("_SqliteMachine__", "__")):
                 self.__check_assignment(name)
                 _check_attribute(type(self), name, value)
             super().__setattr__(name, value)
@@ -218,7 +226,7 @@ def _check_class(cls: type[SqliteMachine]) -> None:
         )
     for base in cls.__mro__:
         for name, value in vars(base).items():
-            if not name.startswith("__"):
+            if not name.startswith(("__", "_abc_")):
                 _check_attribute(cls, name, value)
 
 
@@ -228,7 +236,17 @@ def _check_attribute(cls: type, name: str, value: object) -> None:
     refusal = f"{cls.__name__}.{name} cannot be a {kind.__name__}, {_ONLY_STATE}: keep the data in a table"
     if issubclass(kind, StateMachine):
         raise UsageError(refusal)
-    options = getattr(kind, "__dataclass_params__", None) or getattr(kind, "__struct_config__", None)
-    is_mutable = issubclass(kind, _MUTABLE) or (options is not None and not options.frozen)
-    if is_mutable and not name.isupper():
+    if not (name.isupper() or _is_stateless(value)):
         raise UsageError(f"{refusal}. If it is a constant, name it {name.upper()}")
+
+
+def _is_stateless(value: Any) -> bool:
+    kind = type(value)
+    if issubclass(kind, (*_IMMUTABLE, type, Logger)):
+        return True
+    if issubclass(kind, tuple | frozenset):
+        return all(map(_is_stateless, value))
+    if options := getattr(kind, "__dataclass_params__", None) or getattr(kind, "__struct_config__", None):
+        return options.frozen and all(map(_is_stateless, attributes(value).values()))
+    is_cache = kind is functools.cached_property or hasattr(kind, "cache_clear")
+    return hasattr(kind, "__get__") and not is_cache  # Methods and properties are descriptors.

@@ -27,14 +27,14 @@ def statements_in(schema: str) -> Iterator[str]:
     yield schema[start:]
 
 
-def tokens_of(schema: str) -> list[str]:
-    """Return a script without its layout, comments and semicolons."""
-    return [each for each in _TOKEN.findall(schema) if not each.startswith(("--", "/*", ";"))]
+def find_tokens(sql: str) -> list[re.Match[str]]:
+    """Return SQL without its layout, comments and semicolons."""
+    return [each for each in _TOKEN.finditer(sql) if not each[0].startswith(("--", "/*", ";"))]
 
 
 def check_unedited(label: str, schema: str, original: str) -> None:
     """Raise `IncompatibleCode` unless a class has the schema with which its data was created."""
-    ours, theirs = tokens_of(schema), tokens_of(original)
+    ours, theirs = ([each[0] for each in find_tokens(sql)] for sql in (schema, original))
     for place, (new, old) in enumerate(zip_longest(ours, theirs)):
         if new != old:
             around = slice(max(place - _SHOWN_TOKENS, 0), place + _SHOWN_TOKENS)

@@ -107,7 +107,7 @@ class Store:
                 copy.execute(statement, ())
 
         try:
-            copy.transact(create)
+            copy.migrate(create)
         except (sqlite3.Error, UsageError) as error:
             copy.close()
             raise UsageError(f"{self.label}.schema is invalid: {error}") from None

@@ -2,6 +2,14 @@
 
 Commands and queries have a connection each. The database is in WAL mode, so queries can see the old state
 while a thread migrates it, and a capture can keep one state while commands continue.
+
+A commit costs as much as the rest of a small command, so a batch is one transaction with a savepoint for each
+command. Members have different batches. A savepoint differs from a transaction in three ways, each excluded:
+
+- It checks no deferred foreign keys. A schema with the word DEFERRED gets a transaction for each command.
+- ROLLBACK goes beyond it. The same holds for a schema with that word, and `statements` rewrites OR ROLLBACK.
+  A command cannot add either word to the schema.
+- After a change of the schema, undoing a savepoint aborts open cursors. So a commit follows such a command.
 """
 
 from __future__ import annotations
@@ -16,16 +24,17 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from oarlock.errors import DiskFailure, UsageError
-from oarlock.sqlite.connection import Connection, Cursor, code_of
+from oarlock.sqlite.connection import ROWID_LIMIT, ROWID_TOO_HIGH, Connection, Cursor, code_of, disk_failure
+from oarlock.sqlite.migrations import rebuild_computed_indexes, run_upgrade
 from oarlock.sqlite.resources import Resources
 from oarlock.sqlite.rules import PRIVATE
 from oarlock.sqlite.schema import quoted, tables_of
+from oarlock.sqlite.statements import examine
 
 T = TypeVar("T")
 
 PREFIX = "oarlock-sqlite-"
 """How the name of each directory with a disposable database begins."""
-_ROWID_MAX = 2**63 - 1
 _CHECKPOINT_PAGES = 1000
 _WAL_BYTES = 16 << 20
 """What SQLite's WAL file shrinks to after a large transaction."""
@@ -53,8 +62,8 @@ class WorkingCopy:
         self._writing, self._reading = threading.Lock(), threading.RLock()
         self._writing_thread: int | None = None
         self._reading_thread: int | None = None
-        self._rowid_check = (-1, "")
-        """A committed version of the schema, and the result of `_rowid_query` for it."""
+        self._is_batch = self._may_share = False
+        self._rowid_check = ""
         with ExitStack() as opened:
             self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), "state.db")
             opened.callback(shutil.rmtree, self.path.parent, ignore_errors=True)
@@ -133,70 +142,99 @@ class WorkingCopy:
 
     # ---- Transactions
 
+    @contextmanager
+    def batch(self) -> Iterator[None]:
+        """Let commands share a commit where that makes no difference. Queries see them only afterwards."""
+        self._is_batch = True
+        try:
+            yield
+        finally:
+            self._is_batch = False
+            if self.failure is None and self._writer.raw.in_transaction:
+                self._writer.run("commit")
+
     def transact(self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
-        """Call a method in a transaction, or in a savepoint if one is open. An exception undoes it."""
+        """Call a command. An exception undoes it, and no other command."""
         if self.is_writing:
-            return self._in_savepoint(method, arguments)
+            return self._in_savepoint("nested", method, arguments)
         with self._writing:
             self._allow_checkpoints(not self.holds)
+            self._prepare_for_command()
+            if self._is_batch and self._may_share:
+                return self._in_shared_transaction(method, arguments)
             return self._in_transaction(method, arguments)
+
+    def _prepare_for_command(self) -> None:
+        writer = self._writer
+        writer.doom = ""
+        writer.check()
+        if writer.may_have_new_schema:
+            if writer.raw.in_transaction:
+                writer.run("commit")
+            definitions = writer.run("select sql from sqlite_schema where sql not null")
+            self._may_share = not any(examine(sql).needs_own_transactions for (sql,) in definitions)
+            self._rowid_check = self._rowid_query()
+            writer.may_have_new_schema = False
 
     def _in_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self._writer
-        writer.rolled_back_by = None
-        writer.check()
+        writer.run("begin")
         try:
-            self._writing_thread = threading.get_ident()
-            writer.run("begin")
-            # This resets last_insert_rowid() and changes(), which a restarted member would not remember.
-            writer.run(f"replace into {PRIVATE}.oarlock_reset values (0)")
-            try:
-                result = method(*arguments)
-            finally:
-                writer.close_cursors()
-            writer.check()
-            self._commit()
+            result = self._run_command(method, arguments)
+            writer.run("commit")
             return result
-        except BaseException:
+        finally:
             if writer.raw.in_transaction:
                 writer.run("rollback")
+
+    def _in_shared_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
+        writer = self._writer
+        if not writer.raw.in_transaction:
+            writer.run("begin")
+        try:
+            return self._in_savepoint("command", lambda: self._run_command(method, arguments), ())
+        except BaseException as error:
+            if not writer.raw.in_transaction:  # SQLite has undone the earlier commands, too.
+                writer.failure = writer.failure or disk_failure(self.path, error)
             raise
+
+    def _run_command(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
+        writer = self._writer
+        # This resets last_insert_rowid() and changes(), which a restarted member would not remember.
+        writer.run(f"replace into {PRIVATE}.oarlock_reset values (0)")
+        try:
+            self._writing_thread = threading.get_ident()
+            result = method(*arguments)
         finally:
             self._writing_thread = None
+            writer.close_cursors()
+        writer.check()
+        if writer.run(self._rowid_query() if writer.may_have_new_schema else self._rowid_check):
+            raise UsageError(ROWID_TOO_HIGH)
+        return result
 
-    def _in_savepoint(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
+    def _in_savepoint(self, name: str, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self._writer
         writer.check()
-        writer.run("savepoint nested")
+        writer.run(f"savepoint {name}")
         try:
             return method(*arguments)
         except BaseException:
             if writer.raw.in_transaction:
-                writer.run("rollback to nested")
+                writer.run(f"rollback to {name}")
             raise
         finally:
             if writer.raw.in_transaction:
-                writer.run("release nested")
-
-    def _commit(self) -> None:
-        """Commit, unless a table has the highest rowid. SQLite would choose the next one at random."""
-        run = self._writer.run
-        [(version,)] = run("pragma schema_version")
-        query = self._rowid_check[1] if version == self._rowid_check[0] else self._rowid_query()
-        if run(query):
-            raise UsageError(
-                f"an INTEGER PRIMARY KEY must be below {_ROWID_MAX}, after which SQLite chooses keys at "
-                "random: use a lower key, or a table WITHOUT ROWID"
-            )
-        run("commit")
-        self._rowid_check = version, query
+                writer.run(f"release {name}")
 
     def _rowid_query(self) -> str:
-        """Return a query that has a row if any table has reached the highest rowid."""
+        """Return a query that has a row if any table has reached `ROWID_LIMIT`."""
         cases = ["when 0 then 0"]
         for name, _, rowid in tables_of(self._writer.run):
             if key := "seq" if name == "sqlite_sequence" else rowid:
-                cases.append(f"when exists (select 1 from {quoted(name)} where {key} = {_ROWID_MAX}) then 1")
+                cases.append(
+                    f"when exists (select 1 from {quoted(name)} where {key} >= {ROWID_LIMIT}) then 1"
+                )
         return f"select 1 where case {' '.join(cases)} end"
 
     def _allow_checkpoints(self, are_allowed: bool) -> None:
@@ -225,23 +263,21 @@ class WorkingCopy:
         Most changes of a column need a new table. If foreign keys were on, dropping the old table would
         silently delete all rows that refer to it with ON DELETE CASCADE.
         """
-        run = self._writer.run
-
-        def upgrade_and_check() -> None:
-            upgrade()
-            for table, _, parent, _ in run("select * from pragma_foreign_key_check limit 1"):
-                raise sqlite3.IntegrityError(
-                    f"a row of {table} refers to a missing row of {parent} (ON DELETE and ON UPDATE do not "
-                    "run in an upgrade)"
-                )
-
+        writer = self._writer
         with self._writing:
             self._allow_checkpoints(False)
-            run("pragma foreign_keys = off")
+            self._prepare_for_command()
+            writer.run("pragma foreign_keys = off")
+            writer.is_migrating = True
             try:
-                self._in_transaction(upgrade_and_check, ())
+                self._in_transaction(run_upgrade, (writer, upgrade))
             finally:
-                run("pragma foreign_keys = on")
+                writer.is_migrating = False
+                writer.run("pragma foreign_keys = on")
+
+    def adopt_from_other_sqlite(self) -> None:
+        """Prepare a database that another version has written. Blocks. Raises `sqlite3.Error`."""
+        rebuild_computed_indexes(self._writer)
 
     def checkpoint(self) -> None:
         """Move the changes from SQLite's WAL into the database, so that no command has to. Blocks."""

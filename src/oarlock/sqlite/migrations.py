@@ -1,0 +1,51 @@
+"""Keeps the tables sound across an upgrade of the class, or of SQLite."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+
+from oarlock.sqlite.connection import Connection
+from oarlock.sqlite.schema import quoted
+
+_MISSING_PARENTS = """
+    select child.name, key."table" from sqlite_schema child, pragma_foreign_key_list(child.name) key
+    where key."table" collate nocase not in (select name from sqlite_schema)"""
+_COMPUTED_INDEXES = """
+    select distinct list.name
+    from sqlite_schema owner, pragma_index_list(owner.name) list, pragma_index_info(list.name) part
+    where list.partial or part.cid < 0
+        or part.cid in (select cid from pragma_table_xinfo(owner.name) where hidden)"""
+
+
+def run_upgrade(writer: Connection, upgrade: Callable[[], object]) -> None:
+    """Run an upgrade in a transaction that has foreign keys off, and check them afterwards."""
+    counters = _counters(writer)
+    upgrade()
+    writer.check()
+    # A table that replaces another would continue after its highest row, and so reuse deleted keys.
+    for name, counter in _counters(writer).items():
+        if counter < counters.get(name, 0):
+            writer.execute("update sqlite_sequence set seq = ? where name = ?", (counters[name], name))
+    for table, parent in writer.run(_MISSING_PARENTS):
+        raise sqlite3.IntegrityError(
+            f"{table} refers to the missing table {parent} (to replace a table, create the new one, drop the "
+            "old one, and then rename the new one)"
+        )
+    for table, _, parent, _ in writer.run("select * from pragma_foreign_key_check limit 1"):
+        raise sqlite3.IntegrityError(
+            f"a row of {table} refers to a missing row of {parent} (ON DELETE and ON UPDATE do not run in an "
+            "upgrade)"
+        )
+
+
+def _counters(writer: Connection) -> dict[str, int]:
+    """Return the last key that AUTOINCREMENT has issued in each table."""
+    has_counters = writer.run("select 1 from sqlite_schema where name = 'sqlite_sequence'")
+    return dict(writer.run("select name, seq from sqlite_sequence")) if has_counters else {}
+
+
+def rebuild_computed_indexes(writer: Connection) -> None:
+    """Rebuild the indexes that depend on expressions, which another SQLite may have computed differently."""
+    for (name,) in writer.run(_COMPUTED_INDEXES):
+        writer.run(f"reindex main.{quoted(name)}")

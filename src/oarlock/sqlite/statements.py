@@ -1,0 +1,74 @@
+"""Examines the application's statements and parameters before `sqlite3` gets them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from oarlock.errors import UsageError
+from oarlock.sqlite.schema import find_tokens
+
+_CACHED_STATEMENTS = 256
+
+
+class Statement(NamedTuple):
+    """What the words of a statement say about it."""
+
+    sql: str
+    """The text to run. It has OR ABORT for OR ROLLBACK, which would also undo the batch's other commands."""
+    rolls_back: bool
+    """Whether it had OR ROLLBACK."""
+    changes_schema: bool
+    needs_own_transactions: bool
+    """Whether it may define what a savepoint cannot contain: a deferred foreign key, or a ROLLBACK."""
+    has_returning: bool
+    begins_with_cte: bool
+
+
+@lru_cache(_CACHED_STATEMENTS)
+def examine(sql: str) -> Statement:
+    tokens = find_tokens(sql)
+    words = [each[0].lower() for each in tokens] or [""]
+    changes_schema, rolls_back = words[0] in ("create", "alter", "drop"), False
+    for place, word in enumerate(() if changes_schema else words):
+        if word in ("insert", "update") and words[place + 1 : place + 3] == ["or", "rollback"]:
+            start, end = tokens[place + 2].span()
+            sql, rolls_back = f"{sql[:start]}abort{sql[end:]}", True
+            break
+    needs_own = changes_schema and ("deferred" in words or "rollback" in words)
+    return Statement(sql, rolls_back, changes_schema, needs_own, "returning" in words, words[0] == "with")
+
+
+def plain_parameters(parameters: Any) -> list[Any] | dict[str, Any]:
+    """Return parameters that `sqlite3` certainly binds, and as they are.
+
+    If it cannot bind a value, it may raise the error of an earlier statement, depending on its cache. And its
+    adapters depend on what the process has imported.
+    """
+    if isinstance(parameters, (tuple, list, Sequence)):
+        return [*map(_plain, parameters)]
+    if isinstance(parameters, Mapping):
+        return {name: _plain(each) for name, each in parameters.items()}
+    raise UsageError(f"give the parameters as a tuple or a dict, not as {type(parameters).__name__}")
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, int):
+        if not -(2**63) <= value < 2**63:
+            raise OverflowError("an integer in SQLite has only 64 bits: store a larger one as text")
+        return int.__int__(value)
+    if isinstance(value, str):
+        if not value.isascii():
+            value.encode()  # This raises for a lone surrogate.
+        return str.__str__(value)
+    if value is None:
+        return None
+    if isinstance(value, float):
+        return float(value)
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    raise UsageError(
+        f"a parameter cannot be of type {type(value).__name__}: convert it to int, float, str or bytes, for "
+        "example with `str` or `isoformat`"
+    )
