@@ -14,6 +14,7 @@ from oarlock.errors import (
     DECODE_ERRORS,
     Busy,
     CommandFailed,
+    DiskFailure,
     IncompatibleCode,
     OarlockError,
     RequestError,
@@ -592,7 +593,13 @@ class MachineAdapter:
 
         Errors that are local to this process, such as `MemoryError`, are re-raised.
         """
-        self.backend.check_storage()
+        try:
+            self.backend.check_storage()
+        except DiskFailure as failure:
+            raise DiskFailure(
+                f"{failure}. If the disks are sound and have room, the command {name} at index "
+                f"{command.index} has stopped this member. {skip_advice(command)}"
+            ) from failure
         if isinstance(error, MemoryError | RecursionError | SystemExit):
             error.add_note(
                 f"The command {name} at index {command.index} has stopped this member. {skip_advice(command)}"
