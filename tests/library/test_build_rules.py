@@ -45,6 +45,14 @@ def test_the_last_old_member_stays_until_the_new_ones_have_the_state() -> None:
     assert rules.may_leave(THREE, {1: loaded, 2: loaded, 3: offering})
 
 
+def test_a_stop_that_ends_the_quorum_pauses_commands_unless_builds_were_given_up() -> None:
+    leaving = replace(OLD, leaving=(1,))
+    assert rules.next_tenure(THREE, TENURE, {1: leaving, 2: OLD}) == Tenure(2, "A", is_paused=True)
+    alone = {1: replace(leaving, build="", tenure=Tenure(2, ""))}
+    assert rules.next_tenure(THREE, Tenure(2, ""), alone) is None
+    assert rules.may_leave(THREE, alone)
+
+
 def test_an_operator_can_only_accept_what_no_running_member_can_execute() -> None:
     ahead = replace(NEW, applied=15)
     assert rules.accepting_tenure(THREE, TENURE, {1: ahead, 2: NEW}) == Tenure(2, "B", accepted_by=1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
@@ -14,6 +15,8 @@ from oarlock.machine.snapshots.contents import file_of, globals_of, is_installed
 
 _NOT_FOLLOWED = {"oarlock", *sys.stdlib_module_names} - {"__main__"}
 """Packages whose modules are ignored unless they define a class of the state machine."""
+_imported: dict[bytes, int] = {}
+"""The files as they were first seen, because a later change does not reach a module that is imported."""
 
 
 def code_of(files: Iterable[Path]) -> int:
@@ -23,6 +26,15 @@ def code_of(files: Iterable[Path]) -> int:
         with suppress(OSError):  # the module may be in an archive
             sums.append(crc32(file.read_bytes()))
     return crc32(repr(sorted(sums)).encode())
+
+
+def imported_files() -> dict[bytes, int]:
+    """Return a checksum of the size and the modification time of each imported module's file, by its path."""
+    for file in filter(None, map(file_of, list(sys.modules))):
+        with suppress(OSError):  # the module may be in an archive
+            status = Path(file).stat()
+            _imported.setdefault(os.fsencode(file), crc32(b"%d %d" % (status.st_size, status.st_mtime_ns)))
+    return _imported.copy()
 
 
 def source_files(machine: MachineAdapter) -> list[Path]:

@@ -142,7 +142,9 @@ def next_tenure(configuration: Configuration, tenure: Tenure, reports: Reports) 
     can_go_on = is_quorum(configuration, staying) and bool(_running(reports, tenure.build))
     if tenure.is_paused and can_go_on:
         return Tenure(tenure.number + 1, tenure.build)
-    if not tenure.is_paused and not can_go_on and len(staying) < len(reports):
+    # Once builds are given up, restarted members send no reports, and would seem to be down.
+    has_builds = tenure.build or any(each.build for each in reports.values())
+    if has_builds and not tenure.is_paused and not can_go_on and len(staying) < len(reports):
         return Tenure(tenure.number + 1, tenure.build, is_paused=True)
     return None
 

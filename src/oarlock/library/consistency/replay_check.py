@@ -104,6 +104,8 @@ class ReplayCheck:
                 ours, theirs, shape = self._reshaped[call.name]
             except (KeyError, *DECODE_ERRORS):
                 continue
+            if self._adapter.extensions.tenure.stamp and self._directory:
+                continue  # On a member, the calls of another build are void, or never get here.
             if command.index <= self.last or (call.shape == shape and not call.original):
                 for each in mismatches(encode_value(call.arguments), ours, theirs):
                     if each.problem in SILENT:

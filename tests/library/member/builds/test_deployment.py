@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import closing
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from oarlock.machine.levels import INITIAL_LEVEL
 from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, until
+from tests.shared_member import member_in
 
 pytestmark = pytest.mark.slow
 
@@ -99,6 +101,7 @@ async def shops(tmp_path: Path) -> AsyncIterator[Shops]:
         shops = Shops(tmp_path, ports)
         yield shops
         await shops.stop("".join(shops))
+        await until(lambda: member_in(tmp_path / "a") is None)
 
 
 async def test_a_canary_serves_with_the_logic_of_the_build_in_force(shops: Shops) -> None:
@@ -268,6 +271,22 @@ async def test_a_declared_version_migrates_once_after_the_switch(shops: Shops, o
     assert [await each.query(Shop.sold) for each in shops.values()] == [[(1, "Shop"), (0, "migrated")]] * 3
 
 
+async def test_a_log_with_builds_can_be_replayed_but_not_silently_with_other_effects(shops: Shops) -> None:
+    canary = await shops.with_canary()
+    await canary.submit(Shop.sell, 1)
+    await shops["b"].wait_for_leader()
+    index = shops["b"].status().applied_index
+    await canary.submit(Shop.sell, 2)
+    await shops.stop("a")
+    await shops.stop("b")
+    oarlock.replay(latest := Shop(), shops.directory / "b")
+    oarlock.replay(earlier := Shop(), shops.directory / "b", until=index)
+    assert (earlier.sales, latest.sales) == ([(1, "Shop")], [(1, "Shop"), (2, "Shop")])
+    for name in "ba":
+        with pytest.raises(oarlock.IncompatibleCode):
+            oarlock.replay(NewShop(), shops.directory / name, until=index)
+
+
 async def test_another_build_restores_a_backup(shops: Shops) -> None:
     await shops.start("a", Shop)
     await shops["a"].submit(Shop.sell, 1)
@@ -309,6 +328,33 @@ async def test_a_shared_member_restarts_with_the_build_of_its_workers_and_forwar
     await shops.deploy("b", Shop, build="next")
     await worker.submit(Shop.sell, 2)
     assert len(await anext(watch)) == 2
+
+
+PRICED = """
+import oarlock
+from shop_prices import PRICE
+
+class Priced(oarlock.StateMachine):
+    total: int = 0
+
+    @oarlock.command
+    def sell(self) -> None:
+        self.total += PRICE
+"""
+
+
+@pytest.mark.processes
+async def test_a_shared_member_does_not_run_changed_files_as_its_workers_build(
+    shops: Shops, monkeypatch
+) -> None:
+    (shops.directory / "priced_shop.py").write_text(PRICED)
+    (prices := shops.directory / "shop_prices.py").write_text("PRICE = 1")
+    monkeypatch.syspath_prepend(shops.directory)
+    options = {"data_dir": shops.directory / "a", "initial_cluster": {"a": shops.urls["a"]}, "build": "v1"}
+    worker = oarlock.Replica(import_module("priced_shop").Priced(), name="a", shared=True, **options)
+    prices.write_text("PRICE = 1000")
+    async with worker:
+        assert worker.status().machine.build.own.startswith("v1 with changed files on a")
 
 
 class Unannotated(oarlock.StateMachine):

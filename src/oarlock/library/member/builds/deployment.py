@@ -192,8 +192,12 @@ class Deployment:
             return
         if machine.adapter.extensions.level < Since.BUILDS:
             await runtime.submit(encode_enable(Since.BUILDS), None, _PROPOSAL_SECONDS)
-        is_switch = self._gate.is_in_force and tenure.build != self._gate.tenure.build
-        if is_switch and (machine.snapshot_problem or machine.omissions) and not self._awaits_first_build():
+        is_switch, reports = tenure.build != self._gate.tenure.build, self._roster.reports
+        has_executor = any(self._gate.tenure.allows(reports[each].build) for each in self._roster.servers)
+        if is_switch and has_executor and not self._gate.is_in_force:
+            return  # That member knows whether it can write the snapshot.
+        may_fail = self._gate.is_in_force and (machine.snapshot_problem or machine.omissions)
+        if is_switch and may_fail and not self._awaits_first_build():
             await runtime.write_snapshot()  # If this fails, a switch would only stop the commands.
         await runtime.submit(encode_tenure(tenure), None, _PROPOSAL_SECONDS)
 
