@@ -57,7 +57,7 @@ class CheckedMachine:
         data_dir: The data directory, which is read when the first entry is applied. None: nothing is stored.
         halted: Returns why the member has halted, or None. A halted member's state goes into no snapshot.
         is_suspect: Returns whether the state may be wrong. A snapshot could then carry it to a majority.
-        build: See `Replica`.
+        build: The member's build, or "". None is for tools, which rerun the commands of any build.
 
     Attributes:
         files: The checksum files, which are opened when the first entry is applied.
@@ -82,11 +82,12 @@ class CheckedMachine:
         data_dir: Path | None,
         halted: Callable[[], OarlockError | None] = lambda: None,
         is_suspect: Callable[[], bool] = lambda: False,
-        build: str = "",
+        build: str | None = None,
     ) -> None:
         self.adapter = adapter
-        self.gate = BuildGate(adapter, build)
-        adapter.may_execute = self.gate.may_execute
+        self.gate = BuildGate(adapter, build or "")
+        if build is not None:
+            adapter.may_execute = self.gate.may_execute
         self.files: ChecksumFiles | None = None
         self.archive: Archive | None = None
         self.age_of: Callable[[Command], float | None] = lambda command: None
@@ -213,8 +214,7 @@ class CheckedMachine:
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:
             self.open()
-        if not self.gate.tenure.build:  # Otherwise, the calls of other builds are void, or never get here.
-            self.replay.check_meaning(commands)
+        self.replay.check_meaning(commands)
         if commands and self.files is not None:
             self.files.note_date(commands, time.time(), self.age_of(commands[-1]))
         first = self.adapter.applied_index + 1

@@ -183,7 +183,7 @@ def _translated(call: Call, arguments: bytes, translation: Translation) -> Call:
     inner = (found and found.inner) or {}
     details = [inner.get(place) for place in range(len(call.arguments))] if call.details else None
     # A retry may go to a member with yet another class, which has to know it as the same command.
-    original = 0 if rewritten == arguments else checksum_of(call)
+    original = call.original or (0 if rewritten == arguments else checksum_of(call))
     return replace(call, arguments=Encoded(rewritten).items, details=details, original=original)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from zlib import crc32
 
 import msgspec
 
@@ -13,6 +14,7 @@ from oarlock.library.applied_commands import CommandBatch
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import Result
+from oarlock.library.source_code import imported_files
 from oarlock.library.type_reference import Program, TypeReference
 from oarlock.runtime.settings import RuntimeLimits
 from oarlock.runtime.status import Status
@@ -38,6 +40,8 @@ class Hello(msgspec.Struct, frozen=True):
     secrets are replaced by their public keys, because the worker cannot tell who listens on the socket."""
     code: int = 0
     """See `oarlock.library.source_code`."""
+    files: dict[bytes, int] = {}
+    """With a build: the worker's `imported_files`."""
 
     @classmethod
     def of(cls, machine: TypeReference, assembly: Assembly, code: int = 0) -> Hello:
@@ -46,7 +50,19 @@ class Hello(msgspec.Struct, frozen=True):
         limits = msgspec.structs.replace(assembly.limits, request_timeout=seconds)
         secrets = None if assembly.secrets is None else assembly.secrets.public()
         settings = msgspec.structs.replace(assembly, data_dir=None, limits=limits, secrets=secrets)
-        return cls(machine, settings, code)
+        return cls(machine, settings, code, imported_files() if assembly.build else {})
+
+    def build_with(self, files: dict[bytes, int]) -> str:
+        """Return the build of a member that has imported these files for this worker.
+
+        If they have changed since the worker imported them, they are not the build that it names. The result
+        is then unique to the member, so that several such members make no majority.
+        """
+        changed = sorted((path, each) for path, each in self.files.items() if files.get(path, each) != each)
+        if not changed:
+            return self.settings.build
+        where = f"{self.settings.origin.name} ({crc32(repr(changed).encode()):x})"
+        return f"{self.settings.build} with changed files on {where}"
 
     def check(self, worker: Hello) -> None:
         """Raise `UsageError` if a worker's state machine or settings differ from the running member's."""

@@ -24,7 +24,7 @@ from oarlock.library.remote.messages import frame
 from oarlock.library.shared.messages import Start, decode_start
 from oarlock.library.shared.rendezvous import remove_socket
 from oarlock.library.shared.service import SharedService
-from oarlock.library.source_code import code_of, source_files
+from oarlock.library.source_code import imported_files
 from oarlock.machine import MachineAdapter
 from oarlock.wire.framing import FrameReader
 
@@ -101,15 +101,14 @@ async def _run(
         if isinstance(machine, UsageError):
             raise machine
         settings = msgspec.structs.replace(start.greeting.settings, data_dir=directory, secrets=start.secrets)
-        if settings.build and (code := code_of(source_files(machine))) != start.greeting.code:
-            # The files have changed since the worker imported them, so this is not the build that it names.
-            settings = msgspec.structs.replace(settings, build=f"{settings.build}+{code:x}")
+        files = imported_files() if settings.build else {}
+        settings = msgspec.structs.replace(settings, build=start.greeting.build_with(files))
         access = LocalAccess(machine, settings)
         await access.start()
     except OarlockError as error:
         await _refuse(error, listener)
         return
-    service = SharedService(access, start.greeting)
+    service = SharedService(access, start.greeting, files)
     try:
         await service.serve(listener)
     finally:

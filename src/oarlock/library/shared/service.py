@@ -39,15 +39,17 @@ class SharedService(Service):
 
     Args:
         greeting: The message with which a worker started this process. It describes the member.
+        files: With a build: the `imported_files` of this process.
     """
 
     greeting_bytes_max = frame_bytes_max = FRAME_BYTES_MAX
 
-    def __init__(self, access: LocalAccess, greeting: Hello) -> None:
+    def __init__(self, access: LocalAccess, greeting: Hello, files: dict[bytes, int]) -> None:
         super().__init__(access.frontend)
         self.should_respond = self._before_response
         self._access = access
         self._greeting = greeting
+        self._files, self._build = files, greeting.build_with(files)
         self._codes: dict[Connection, int] = {}
         """The checksum of each worker's code."""
         self._builds: dict[Connection, str] = {}
@@ -88,7 +90,7 @@ class SharedService(Service):
         self._greeting.check(worker)
         connection.admin = self._access
         self._codes[connection] = worker.code
-        self._builds[connection] = worker.settings.build
+        self._builds[connection] = worker.build_with(self._files)
         if self._epoch is None:
             self._early.add(connection)
         self._timer.cancel()
@@ -147,7 +149,7 @@ class SharedService(Service):
 
     def _exit_if_outdated(self) -> None:
         """Exit if this process runs outdated code, and a restart would load the code that the workers run."""
-        builds, build = set(self._builds.values()), self._greeting.settings.build
+        builds, build = set(self._builds.values()), self._build
         if builds - {build}:
             # An old worker would start the new files under the old name, so the last one has to be gone.
             if build not in builds:
