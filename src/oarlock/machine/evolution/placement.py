@@ -49,7 +49,7 @@ def placed(
     """
     if details is None or not (details.inner or details.order):
         return details
-    if _fits(details, decoded) and (is_exact or _encoding_of(decoded) == memoryview(encoded)):
+    if fits(details, decoded) and (is_exact or _encoding_of(decoded) == memoryview(encoded)):
         return details  # the usual case, in which the class has not changed
     found = replace(details)
     left = [_Level(found, decoded, encoded, False)]
@@ -72,7 +72,7 @@ def have_moved(stored: Details | None, found: Details | None) -> bool:
     return False
 
 
-def _fits(details: Details, value: Any) -> bool:
+def fits(details: Details, value: Any) -> bool:
     """Whether each step of the details is one that the value has."""
     left = [(details, value)]
     while left:

@@ -29,6 +29,7 @@ from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Passed, Rejected, reason
 from oarlock.machine.values.generics import GenericMachine, hints_of
 from oarlock.machine.values.graph import Comparison
+from oarlock.machine.values.model_calls import ModelCalls
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import tags_in
 from oarlock.machine.values.results import Results
@@ -132,6 +133,8 @@ class MethodSignature:
         self._exact = [gate.atoms for gate in self._gates]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
         self._exact_counts = self._plain_counts()
+        self._model_calls: ModelCalls | None = None
+        """Only a member creates it, in `usual_forms`."""
 
     def _plain_counts(self) -> tuple[int, ...]:
         """Return the argument counts with which a call needs no description of the omitted parameters."""
@@ -181,6 +184,12 @@ class MethodSignature:
 
     def _encode_checked(self, name: str, args: tuple[Any, ...]) -> bytes:
         passed = self._pass(args)
+        models = None if self._watched_calls or len(args) < len(self.names) else self._model_calls
+        if models is not None and (data := models.encode(name, passed)):
+            return data
+        return self._encode_passed(name, args, passed)
+
+    def _encode_passed(self, name: str, args: tuple[Any, ...], passed: list[Passed]) -> bytes:
         raw, details = [msgspec.Raw(each.encoded) for each in passed], [each.details for each in passed]
         is_long = sum(map(len, raw)) > DEPTH_MAX  # Each level of nesting takes a byte.
         if (is_long and any(map(is_too_deep, raw))) or (any(details) and are_too_deep(details)):
@@ -281,6 +290,12 @@ class MethodSignature:
         """Yield the forms of this method's usual calls, as `encode` produces them."""
         if self._is_extended or self._has_wrapped_defaults:
             return
+        if (
+            self._has_code
+            and self._model_calls is None
+            and all(each.exactness.covers_type for each in self._gates)
+        ):
+            self._model_calls = ModelCalls(self.annotations, self.defaults, self.shape)
         # These are the fields from `Call.session` to `Call.original`, for a call that describes its types.
         described = (0, 0, 0, self.defaults, self.shape, None, 0)
         for count in self._counts:
@@ -290,7 +305,8 @@ class MethodSignature:
                 yield CallForm(annotations, described)
             if self._has_code:
                 tagged, stable = False, True
-                yield CallForm(annotations, (*described, tagged, stable))
+                models = self._model_calls if count == len(self.names) else None
+                yield CallForm(annotations, (*described, tagged, stable), models)
 
     def _plain_arguments(self, call: Call) -> list[Any] | None:
         """Decode a call that needs only msgspec. Return None for any other call, or an invalid one."""

@@ -15,6 +15,8 @@ from types import GenericAlias
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from oarlock.decoders import msgpack_decoder
+from oarlock.machine.levels import Since
+from oarlock.machine.values.model_calls import ModelCalls
 from oarlock.machine.values.pydantic_models import encode_value, from_fields
 
 T = TypeVar("T")
@@ -32,13 +34,17 @@ class CallForm(NamedTuple):
     """The types of the arguments."""
     further: Sequence[Any]
     """The values of the fields after `Call.arguments`."""
+    models: ModelCalls | None = None
+    """Decodes the calls of this form with their details."""
 
 
 class UsualCalls(Generic[T]):
     """The usual calls of some methods, each with a target that the caller chooses."""
 
     def __init__(self) -> None:
-        self._by_head: dict[bytes, tuple[T, slice, bytes, Callable[[bytes], tuple[Any, ...]]]] = {}
+        self._by_head: dict[
+            bytes, tuple[T, slice, bytes, Callable[[bytes], tuple[Any, ...]], ModelCalls | None]
+        ] = {}
 
     def add(self, name: str, form: CallForm, target: T) -> None:
         """Recognize calls of this form from now on, unless they have a long name or very many arguments."""
@@ -50,15 +56,28 @@ class UsualCalls(Generic[T]):
         tail = example[len(head) + count :]
         middle = slice(len(head) - 1, -len(tail) or None)  # It includes the header of the arguments' array.
         arguments: Any = GenericAlias(tuple, tuple(form.annotations))
-        self._by_head[head] = target, middle, tail, msgpack_decoder(arguments, from_fields).decode
+        self._by_head[head] = (
+            target,
+            middle,
+            tail,
+            msgpack_decoder(arguments, from_fields).decode,
+            form.models,
+        )
 
-    def decode(self, data: bytes) -> tuple[T, tuple[Any, ...]] | None:
-        """Return the target and the arguments of a valid usual call, or None for any other bytes."""
+    def decode(self, data: bytes, level: int = 0) -> tuple[T, Sequence[Any]] | None:
+        """Return the target and the arguments of a valid usual call, or None for any other bytes.
+
+        Args:
+            level: The feature level at which the call is applied.
+        """
         try:
             found = self._by_head.get(data[: data[1] - _HEAD_OFFSET])
             if found is None:
                 return None
-            target, middle, tail, decode_arguments = found
+            target, middle, tail, decode_arguments, models = found
+            if models is not None and level >= Since.EXACT_DETAILS:
+                arguments = models.decode(data, middle.start)
+                return None if arguments is None else (target, arguments)
             if tail and not data.endswith(tail):
                 return None
             return target, decode_arguments(data[middle])

@@ -1,0 +1,84 @@
+"""`ModelCalls`: a short way for the calls whose arguments are models without code of their own.
+
+Such a call is seldom one of the `UsualCalls`, because its unset fields make it have details::
+
+    │ head │ arguments │ no session, the defaults, the shape │ details │ not adopted, no tags, stable │
+                                       middle                                        tail
+
+Its arguments depend on nothing but these bytes. So the member that has proposed it can apply the copies that
+its gates have decoded, instead of validating them again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from types import GenericAlias
+from typing import Any
+
+from msgspec import Raw
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.machine.evolution.placement import fits
+from oarlock.machine.evolution.schema import Defaults
+from oarlock.machine.values.atoms import ATOMS
+from oarlock.machine.values.details import Details, with_details
+from oarlock.machine.values.gate import Passed
+from oarlock.machine.values.model_types import load_exact
+from oarlock.machine.values.pydantic_models import encode_value
+
+_KEPT_MAX, _KEPT_BYTES_MAX = 2048, 2048
+"""The number of calls whose arguments wait to be applied, and the size of each."""
+_LAST_FIELDS = 0, False, True
+_TAIL = encode_value(_LAST_FIELDS)[1:]
+_DETAILS: Any = list[Details | None] | None
+_decode_details = msgpack_decoder(_DETAILS).decode
+
+
+class ModelCalls:
+    """The calls of one method that give all its arguments."""
+
+    def __init__(self, annotations: Sequence[Any], defaults: Defaults, shape: int) -> None:
+        arguments: Any = GenericAlias(tuple, tuple(annotations))
+        self._decode_arguments = msgpack_decoder(arguments, load_exact).decode
+        self._described = 0, 0, 0, defaults, shape
+        self._middle = encode_value(self._described)[1:]
+        self._kept: dict[bytes, list[Any]] = {}
+        self._room = 0
+        """How many more calls may be kept. Only `decode` makes room, so a mere client keeps nothing."""
+
+    def encode(self, name: str, passed: list[Passed]) -> bytes:
+        """Encode a call, or return b"" unless all its arguments are exact, which also limits their depth."""
+        raw, details, received = [], [], []
+        for each in passed:
+            if not each.is_exact and type(each.received) not in ATOMS:
+                return b""
+            raw.append(Raw(each.encoded))
+            details.append(each.details)
+            received.append(each.received)
+        data = encode_value((name, raw, *self._described, details if any(details) else None, *_LAST_FIELDS))
+        self._keep(data, received)
+        return data
+
+    def _keep(self, data: bytes, arguments: list[Any]) -> None:
+        if self._room > 0 and len(data) <= _KEPT_BYTES_MAX:
+            if len(self._kept) >= _KEPT_MAX:  # Some calls are never applied, or in another form.
+                self._kept.clear()
+            self._room -= 1
+            self._kept[data] = arguments
+
+    def decode(self, data: bytes, start: int) -> list[Any] | None:
+        """Return the arguments that begin at an offset, or None. Raises for what is no valid call."""
+        self._room = _KEPT_MAX
+        if self._kept and (kept := self._kept.pop(data, None)) is not None:
+            return kept
+        # If the middle is found in a wrong place, the bytes before it or after it do not decode.
+        end = data.rfind(self._middle)
+        if end < 0 or not data.endswith(_TAIL):
+            return None
+        arguments = list(self._decode_arguments(data[start:end]))
+        for place, details in enumerate(_decode_details(data[end + len(self._middle) : -len(_TAIL)]) or ()):
+            if details is not None:
+                if (details.inner or details.order) and not fits(details, arguments[place]):
+                    return None
+                arguments[place] = with_details(arguments[place], details, trusted=False)
+        return arguments
