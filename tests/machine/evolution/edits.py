@@ -136,7 +136,23 @@ CAP = "def __post_init__(self): self.x = self.x[-2:]"
 PRICES = "[*map(Decimal, '123')]"
 LETTER = "Letter = enum.StrEnum('Letter', 'a')\n"
 
+MOVE = "def __post_init__(self): self.old += self.x[:-1]; del self.x[:-1]"
+MOVE_IN_MODEL = "def model_post_init(self, _): self.old.extend(self.x[:-1]); del self.x[:-1]"
+TO_CENTS = "_cents = model_validator(mode='before')(lambda x: {'unit': 'ct', 'x': x['x'] * 100})"
+
 KEPT = {
+    "items moved": Edit(
+        *(data("x: list[int]", "old: list[int]", each) for each in ("", MOVE)),
+        "Row([1, 2], [])",
+        "row.x + row.old == [1, 2]",
+    ),
+    "items moved in a model": Edit(
+        *(model("x: list[int]", "old: list[int]", each) for each in ("", MOVE_IN_MODEL)),
+        "Row(x=[1, 2], old=[])",
+        "row.x + row.old == [1, 2]",
+    ),
+    "other alternative": validated("int | str", "0", "'abc'", "before"),
+    "plain data masked": validated("dict[str, Any]", "dict.fromkeys(x, '***')", "{'a': [1]}", "before"),
     "keys merged": validated("dict[str, int]", LOWER, "{'A': 1, 'a': 2}"),
     "keys rewritten": validated("dict[str, int]", LOWER, "{'A': 1}"),
     "keys filtered": validated("dict[str, int]", "{key: x[key] for key in x if key != 'A'}", "{'A': 1}"),
@@ -178,6 +194,15 @@ KEPT = {
     ),
 }
 REFUSED = {
+    "items moved to a new field": retyped(
+        data, "list[int]", "list[int]", "[1, 2]", "", "old: list[int] = field(default_factory=list)", MOVE
+    ),
+    "unit in a new field": retyped(model, "int", "int", "3", "", "unit: str = 'ct'", TO_CENTS),
+    "unit converted": Edit(
+        model("x: int", "unit: str"), model("x: int", "unit: Literal['ct']", TO_CENTS), "Row(x=3, unit='eur')"
+    ),
+    "padded text beside a validator": retyped(model, "str", "int", "'007'", "", SEES_ALL),
+    "minutes beside a validator": retyped(model, "int", "timedelta", "2", "", SEES_ALL),
     "removed field": Edit(GIFT + model("x: list[Gift]"), PLAIN_GIFT + model("x: list[Gift]"), GIFTS),
     "removed in a union of lists": Edit(GIFT + UNION, PLAIN_GIFT + UNION, GIFTS),
     "removed under a constraint": Edit(GIFT + BOUND, PLAIN_GIFT + BOUND, GIFTS),
@@ -269,6 +294,9 @@ HARMLESS = {
         f"Row(set(map(Tag, {WORDS})))",
         "len(row.x) == 8",
     ),
+    "converted zero": converted("int", "date | None", "x or None", "0", "None"),
+    "converted in a union": converted("int", "timedelta | int", MINUTES, "2", "timedelta(minutes=2)"),
+    "integer for a Decimal to float": retyped(data, "Decimal", "float", "0", "0.0"),
     "converted unit": converted("int", "timedelta", MINUTES, "2", "timedelta(minutes=2)"),
     "converted cents": converted("int", "float", "x / 100 if type(x) is int else x", "250", "2.5"),
     "converted blank": converted("str", "int | None", "x or None", "''", "None"),

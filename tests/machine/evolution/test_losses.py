@@ -123,17 +123,15 @@ def read_by_name(edit: Edit) -> tuple[Version, Values, Any]:
     return new, values, stored
 
 
-@pytest.mark.parametrize("name", ["keys merged", "list capped", "text to None", "capped beside a conversion"])
-def test_a_named_value_outlasts_a_new_validator(name: str) -> None:
-    new, values, stored = read_by_name(KEPT[name])
-    assert new.holds(KEPT[name].claim)
-    with pytest.raises(oarlock.UsageError, match="would"):  # It is new input, which has to be valid.
-        values.write(new.rows[0], "rows", ())
-    values.write(values.decode(stored, "rows", ["x", "y"]), "rows", ())
+@pytest.mark.parametrize("name", ["keys merged", "list capped", "text to None", "list to set"])
+def test_a_change_of_a_named_value_draws_a_warning(name: str, caplog: Any) -> None:
+    new, values, stored = read_by_name((KEPT | REFUSED)[name])
+    assert "Row.x changes a stored value" in caplog.text
+    assert values.write(new.rows[0], "rows", ()) != stored
 
 
 @pytest.mark.parametrize(
-    "name", ["removed in a union of lists", "removed under a constraint", "list to set", "Decimal to float"]
+    "name", ["removed in a union of lists", "removed under a constraint", "Decimal to float"]
 )
 def test_a_named_value_that_was_read_in_part_is_not_overwritten(name: str) -> None:
     try:

@@ -201,7 +201,7 @@ def test_a_field_that_was_omitted_as_a_default_can_be_removed() -> None:
     assert reread(list[old], [old(empty, [1]), old(empty, [2])], list[new], "gone") == [new([1]), new([2])]
 
 
-def test_new_code_may_add_items_while_it_decodes_but_removes_none() -> None:
+def test_code_that_removes_items_while_it_decodes_is_undone_as_a_whole() -> None:
     old = make_dataclass("Plan", [("due", dict[str, datetime]), ("past", list[datetime])])
 
     @dataclass
@@ -214,7 +214,7 @@ def test_new_code_may_add_items_while_it_decodes_but_removes_none() -> None:
             del self.past[1:]
 
     found = reread(old, old(TIMES, [OSLO, LIMA]), New)
-    assert repr((found.due, found.past)) == repr((TIMES | {"default": PLAIN}, [OSLO, LIMA]))
+    assert repr((found.due, found.past)) == repr((TIMES, [OSLO, LIMA]))
 
 
 def test_another_class_may_filter_the_items_of_a_named_value() -> None:

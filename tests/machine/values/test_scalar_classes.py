@@ -98,3 +98,14 @@ async def test_a_cluster_enables_what_its_snapshots_need(tmp_path: Path, is_aske
     async with oarlock.Replica(shop := Shop(), **options) as replica:
         assert replica.status().snapshot.index
         assert (shop.order.status, repr(shop.total)) == (Status.PAID, "100")
+
+
+@pytest.mark.slow
+async def test_a_snapshot_works_as_soon_as_an_operator_has_raised_the_level(tmp_path: Path) -> None:
+    options = {"name": "a", "data_dir": tmp_path, "initial_cluster": f"a={unused_url()}"}
+    async with oarlock.Replica(Shop(), auto_upgrade=False, **options) as replica:
+        await replica.submit(Shop.pay)
+        with pytest.raises(oarlock.StorageError, match="replica upgrade"):
+            await replica.snapshot()
+        await replica.upgrade()
+        assert await replica.snapshot()

@@ -38,6 +38,28 @@ def has_converter(cls: Any, name: str) -> bool:
     return any(each.info.mode != "after" for each in found) or any(map(is_converter, metadata))
 
 
+def has_own_converter(cls: Any, name: str) -> bool:
+    """Like `has_converter`, without the code that sees all fields, and so may be meant for another one."""
+    if (decorators := getattr(cls, "__pydantic_decorators__", None)) is None:
+        return has_converter(cls, name)
+    found = [
+        *decorators.field_validators.values(),
+        *decorators.validators.values(),
+        *decorators.field_serializers.values(),
+    ]
+    metadata = getattr(getattr(cls, "__pydantic_fields__", {}).get(name), "metadata", ())
+    return any(name in each.info.fields and each.info.mode != "after" for each in found) or any(
+        map(is_converter, metadata)
+    )
+
+
+def sees_all_fields(model: Any) -> bool:
+    """Whether a model has code that could move data from one field to another."""
+    decorators = model.__pydantic_decorators__
+    has_method = model.__pydantic_custom_init__ or model.__pydantic_post_init__
+    return bool(has_method or decorators.model_validators or decorators.root_validators)
+
+
 def _config_of(cls: Any) -> Any:
     return getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
 

@@ -18,7 +18,7 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.evolution.compatibility import Types, Untranslatable, is_listed
 from oarlock.machine.evolution.losses import ABSENT, DESTRUCTIVE, Cause, Loss, Versions
 from oarlock.machine.evolution.placement import placed
-from oarlock.machine.evolution.places import Converter, Place, place_of
+from oarlock.machine.evolution.places import Place, place_of
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.encoded import decode_plain
@@ -62,12 +62,12 @@ class Findings(NamedTuple):
         """Return the details as `with_details` needs them. Raises `Untranslatable`."""
         return placed(stored.details, self.value, stored.encoded, is_exact=self.is_exact)
 
-    def warn(self, owner: object, advice: str = "") -> None:
+    def warn(self, owner: object) -> None:
         """Log that validators were overruled, unless the owner has warned before."""
         if self.kept is not None:
             warn_once(
                 owner,
-                f"{self.kept.place} keeps its stored value, although its class would now change it{advice}",
+                f"{self.kept.place} keeps its stored value, although its class would now change it",
             )
 
     @property
@@ -118,7 +118,7 @@ def _attempt(
     codec: Codec, stored: Stored, decode: Callable[[bytes | Raw], Any], is_harmless: Callable[[Loss], bool]
 ) -> Findings:
     found = _examine(codec, stored, decode(stored.encoded))
-    may_need_details = found.changed or any(each.place.converter is Converter.RAN for each in found.unknown)
+    may_need_details = found.changed or any(each.place.converter.has_run for each in found.unknown)
     if may_need_details and stored.details is not None:
         # Details restore what the writer's own validators have changed. They spoil the value that gets them.
         with suppress(Untranslatable):
@@ -142,7 +142,7 @@ def _examine(codec: Codec, stored: Stored, value: Any) -> Findings:
             place for place in {each.place for each in trimmed} if _had_decimals(place, stored.written)
         }
         changed += [each for each in trimmed if each.place not in numeric]
-    if again and any(each.place.converter is Converter.RAN for each in changed):
+    if again and any(each.place.converter.has_run for each in changed):
         # A serializer that encrypts writes another text each time, so only the application can read it.
         varying = {
             str(each.place) for each in _losses(codec, again, _encoding_of(codec, value, encoded), value)

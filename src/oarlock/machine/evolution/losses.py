@@ -20,7 +20,7 @@ from oarlock.machine.evolution.spelling import NUMBERS, TIMES, number_in, sketch
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.pydantic_models import fields_of
 from oarlock.machine.values.tags import SEQUENCES, TAG
-from oarlock.machine.values.type_tree import Tree
+from oarlock.machine.values.type_tree import Kind, Tree
 
 ABSENT: Any = object()
 """Stands for an encoding that a value does not have, or for an object that only a serializer knows."""
@@ -82,11 +82,11 @@ class LossSearch:
     """Compares stored values with loaded ones.
 
     Args:
-        is_readable: Says whether the type of a place accepts plain data without the help of a validator.
+        read_bare: Returns what each type of a place makes of plain data, if it needs no validator for that.
     """
 
-    def __init__(self, is_readable: Callable[[Place, Any], bool]) -> None:
-        self._is_readable = is_readable
+    def __init__(self, read_bare: Callable[[Place, Any], list[Any]]) -> None:
+        self._read_bare = read_bare
 
     def losses(self, whole: Versions) -> list[Loss]:
         # A recursion could fail for a value that its writer could still store.
@@ -115,15 +115,25 @@ class LossSearch:
         return self._scalar(value)
 
     def _changed(self, value: Versions, cause: Cause = Cause.CHANGED) -> list[Loss]:
-        """Report a value, unless the application converts it from a type that the field no longer has."""
+        if value.place.converter.has_run and self._is_converted(value, cause):
+            return []
+        return [Loss(cause, value.place, value.stored, type(value.loaded))]
+
+    def _is_converted(self, value: Versions, cause: Cause) -> bool:
+        """Whether the application converts a value from a type that its field no longer has."""
         place, stored, again, loaded = value
-        if place.converter is Converter.RAN and cause is not Cause.ROUNDED:
-            has_other_form = (
-                stored is not None and again not in (None, ABSENT) and type(again) is not type(stored)
-            )
-            if has_other_form or cause is not Cause.CHANGED or not self._is_readable(place, stored):
-                return []
-        return [Loss(cause, place, stored, type(loaded))]
+        if cause is Cause.ROUNDED:
+            return False
+        if not (bare := self._read_bare(place, stored)):
+            return True
+        if cause is not Cause.CHANGED:  # The type alone may have done this, beside code for other fields.
+            return place.converter is Converter.OWN or loaded not in bare
+        if type(stored) in ATOMS and not any(spells(stored, each) for each in bare):
+            return True
+        may_stay = type(stored) in ATOMS and type(loaded) in ATOMS and type(stored) in map(type, bare)
+        if may_stay or stored is None or any(each.kind is Kind.UNTYPED for each in place.trees):
+            return False
+        return again not in (None, ABSENT) and type(again) is not type(stored)
 
     def _scalar(self, value: Versions) -> list[Loss]:
         place, stored, again, loaded = value
@@ -151,7 +161,7 @@ class LossSearch:
                 found += yield Versions(inner, before[key], after.get(key, ABSENT), own.get(key, ABSENT))
             elif key in record.fields:
                 found.append(Loss(Cause.CHANGED, inner, before[key]))
-            elif inner.converter is not Converter.RAN or not _has_moved(key, before, after, loaded):
+            elif not inner.converter.has_run or not _has_moved(key, before, after, loaded):
                 found.append(Loss(Cause.UNKNOWN, inner, before[key]))
         return found
 

@@ -5,7 +5,12 @@ from __future__ import annotations
 import enum
 from typing import Any
 
-from oarlock.machine.evolution.converters import converts_times, has_converter, is_converter
+from oarlock.machine.evolution.converters import (
+    converts_times,
+    has_converter,
+    has_own_converter,
+    is_converter,
+)
 from oarlock.machine.values.records import Style, style_of
 from oarlock.machine.values.type_tree import Kind, Tree, tree_of
 
@@ -17,8 +22,15 @@ class Converter(enum.Enum):
     """Whether the application's code says how the stored form of a value is read."""
 
     NONE = enum.auto()
-    RAN = enum.auto()
+    SHARED = enum.auto()
+    """Code that sees all fields of a record has run."""
+    OWN = enum.auto()
+    """Code for this very field has run."""
     BYPASSED = enum.auto()
+
+    @property
+    def has_run(self) -> bool:
+        return self in (Converter.SHARED, Converter.OWN)
 
 
 class Place:
@@ -41,8 +53,8 @@ class Place:
         self.trees = [each for tree in trees for each in (tree.inner if tree.kind is Kind.CHOICE else [tree])]
         self.record, self.key, self.model, self.converter = record, key, model, converter
         metadata = (each for tree in (*trees, *self.trees) for each in tree.metadata)
-        if model is not None and converter is Converter.NONE and any(map(is_converter, metadata)):
-            self.converter = Converter.RAN
+        if model is not None and converter is not Converter.BYPASSED and any(map(is_converter, metadata)):
+            self.converter = Converter.OWN
         self._inner: dict[Any, Place] = {}
         self._records: dict[type, Tree | None] = {}
         self._has_positions = any(each.kind is Kind.PLACES for each in self.trees)
@@ -61,8 +73,10 @@ class Place:
         if (place := self._inner.get((record, key))) is None:
             cls, converter = record.cls, self.converter
             model = cls if record.is_model else self.model
-            if model is not None and (converts_times(cls) or has_converter(cls, key)):
-                converter = Converter.RAN
+            if model is not None and (converts_times(cls) or has_own_converter(cls, key)):
+                converter = Converter.OWN
+            elif model is not None and converter is not Converter.OWN and has_converter(cls, key):
+                converter = Converter.SHARED
             # The contents of a battery count as those of its attribute.
             is_content = key in record.fields and cls.__module__.startswith("oarlock.batteries.")
             owner = (self.record, self.key) if is_content else (record, key)

@@ -10,7 +10,7 @@ from oarlock.machine.versions import declared_by
 
 NEEDS_UPGRADE = (
     "Storing it needs the features of Oarlock 0.7: unless the cluster enables them by itself, call "
-    "`upgrade()` or run `oarlock replica upgrade`, once all members run that release"
+    "`upgrade()` or run `oarlock replica upgrade`, once all members are up and run that release"
 )
 """A member that finds this text in a failure, which may come from a forked child, raises the level."""
 _OPEN_TYPES = (type(None), list, dict, set, frozenset, tuple, deque)

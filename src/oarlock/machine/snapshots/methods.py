@@ -316,7 +316,7 @@ class SnapshotMethods:
                 if not (self.incremental or self.initial.has_twins) or not _loads_with_members(
                     value, restored
                 ):
-                    raise ValueError(lost)
+                    raise ValueError(f"{lost}, and give its default and all assigned values that type")
                 if not self.stores_members:  # compat-level: 3
                     raise ValueError(f"{kind.__name__} has an enum member for its value. {NEEDS_UPGRADE}")
         return fields

@@ -16,7 +16,6 @@ from oarlock.machine.evolution.compatibility import Types, Untranslatable, check
 from oarlock.machine.evolution.findings import Stored, load_stored, refusal_of, unretired
 from oarlock.machine.evolution.losses import Cause, Loss
 from oarlock.machine.evolution.misfits import misfits_in
-from oarlock.machine.evolution.places import Converter
 from oarlock.machine.evolution.remedies import Remedies
 from oarlock.machine.evolution.state_names import names_in
 from oarlock.machine.evolution.translation import Translation
@@ -273,7 +272,7 @@ class StateReader:
 
         def is_harmless(loss: Loss) -> bool:
             if content is None:  # The writer compares the restored objects, with their details.
-                return loss.cause is not Cause.UNKNOWN or loss.place.converter is Converter.RAN
+                return loss.cause is not Cause.UNKNOWN or loss.place.converter.has_run
             if (again := written_again()) is None:  # Without twins, the writer has accepted such a change.
                 return (
                     loss.cause is not Cause.UNKNOWN

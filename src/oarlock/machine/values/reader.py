@@ -7,9 +7,10 @@ validators would now reject or change.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from itertools import chain, cycle
 from typing import Any, Literal, get_origin
 
@@ -18,6 +19,7 @@ from msgspec import Raw, ValidationError
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.evolution.converters import has_own_converter, sees_all_fields
 from oarlock.machine.evolution.losses import (
     ABSENT,
     DESTRUCTIVE,
@@ -175,18 +177,29 @@ class Reader:
                 raise ValidationError(f"Object contains unknown field `{key}` - at `{path}`")
         if not (self._only_losses and record.has_code):
             return _at(path, lambda each: record.build(each, verbatim=self._verbatim), given)
+        return self._keep_record(tree, given, by_key(tree, decode_plain(data)) or {}, path)
+
+    def _keep_record(self, tree: Tree, given: dict[str, Any], stored: dict[str, Any], path: str) -> Any:
+        """Build a record. If its code takes something from a field, undo all that it has done to the fields.
+
+        Half of a migration could double an amount, or give it the wrong unit.
+        """
+        record, place = tree.record, place_of(tree)
         # The class's code gets a copy, because it may change a field in place.
         value = _at(path, lambda each: record.build(each, verbatim=True, resets=False), deep_copy(given))
-        stored = by_key(tree, decode_plain(data)) or {}
-        for key, (name, _) in tree.fields.items():
-            place, loaded = place_of(tree).field(tree, key), getattr(value, name, ABSENT)
-            if name in given and self._differs(Versions(place, stored[key], ABSENT, loaded)):
+        fields = {
+            name: Versions(place.field(tree, key), stored[key], ABSENT, getattr(value, name, ABSENT))
+            for key, (name, _) in tree.fields.items()
+            if name in given
+        }
+        if not any(_differs(each, additions=False) for each in fields.values()):
+            return value
+        if record.has_filled_fields(value, given):
+            raise Incomplete
+        for name, inner in tree.fields.values():
+            if name in given and (inner.records or _differs(fields[name], additions=True)):
                 record.assign(value, name, given[name])
         return value
-
-    def _differs(self, field: Versions) -> bool:
-        causes = (*DESTRUCTIVE, Cause.REORDERED, *(() if self._only_losses else (Cause.EXTENDED,)))
-        return any(each.cause in causes for each in losses_in(field))
 
     def _read_model(self, tree: Tree, data: bytes, path: str, is_tagged: bool) -> Any:
         is_root = tree.cls.__pydantic_root_model__
@@ -224,19 +237,40 @@ class Reader:
             model, rejection = pydantic_models.construct(tree.cls, plain, built, read), error
         if model is None:
             raise Incomplete from rejection
-        for key, field in _fields_of_model(tree, plain, model, bypassed=rejection is not None).items():
-            if not self._differs(field):
-                continue
-            with suppress(*_UNREADABLE):
-                vars(model)[key] = read(key, bare=True)
-                if not is_destructive(losses_in(_fields_of_model(tree, plain, model, bypassed=True)[key])):
-                    continue
-            if rejection is not None:
-                raise Incomplete from rejection
-            vars(model)[key] = field.loaded
+        self._reset_fields(tree, model, plain, built.keys(), partial(read, bare=True), rejection)
         if self._only_losses:
             vars(model).update({key: each for key, each in built.items() if key in tree.fields})
         return model
+
+    def _reset_fields(
+        self,
+        tree: Tree,
+        model: Any,
+        plain: dict[str, Any],
+        built: Collection[str],
+        read: Callable[[str], Any],
+        rejection: Exception | None,
+    ) -> None:
+        """Give the fields that validators have changed their stored values. Raises `Incomplete`."""
+        fields = _fields_of_model(tree, plain, model, bypassed=rejection is not None)
+        keys = [key for key, each in fields.items() if _differs(each, additions=not self._only_losses)]
+        linked = []
+        if (keys or built) and self._only_losses and sees_all_fields(tree.cls):  # See `_keep_record`.
+            if _has_filled_fields(model, {*plain, *built}):
+                raise Incomplete
+            linked = [
+                key
+                for key, each in fields.items()
+                if each.stored != each.again and not has_own_converter(tree.cls, key)
+            ]
+        for key in dict.fromkeys([*keys, *linked]):
+            with suppress(*_UNREADABLE):
+                vars(model)[key] = read(key)
+                if not is_destructive(losses_in(_fields_of_model(tree, plain, model, bypassed=True)[key])):
+                    continue
+            if rejection is not None or key in linked:
+                raise Incomplete from rejection
+            vars(model)[key] = fields[key].loaded
 
     def _inside(self, model: Any, *, bare: bool = False) -> Reader:
         """Return the reader for a model's fields: those that Pydantic has encoded, or (None) the others."""
@@ -274,6 +308,11 @@ def _fields_of_model(
     return found
 
 
+def _differs(field: Versions, *, additions: bool) -> bool:
+    causes = (*DESTRUCTIVE, Cause.REORDERED, *([Cause.EXTENDED] if additions else []))
+    return any(each.cause in causes for each in losses_in(field))
+
+
 def _is_instance(value: Any, tree: Tree) -> bool:
     """Whether a value and its items certainly have a type."""
     if tree.kind is Kind.CHOICE:
@@ -286,19 +325,29 @@ def _is_instance(value: Any, tree: Tree) -> bool:
     return all(map(_is_instance, items, cycle(tree.inner)))
 
 
-def _is_readable(place: Place, plain: Any) -> bool:
+def _read_bare(place: Place, plain: Any) -> list[Any]:
+    found = []
     for tree in place.trees:
         try:
-            Reader(verbatim=True, model=place.model, bare=True).read(tree, encode_value(plain))
+            found.append(Reader(verbatim=True, model=place.model, bare=True).read(tree, encode_value(plain)))
         except (Incomplete, RecursionError):  # These say nothing against the type.
-            pass
+            found.append(plain)
         except _UNREADABLE:
-            continue
-        return True
+            pass
+    return found
+
+
+def _has_filled_fields(model: Any, stored: Collection[str]) -> bool:
+    """Whether a model's code has set a field that is not stored."""
+    for name, field in type(model).model_fields.items():
+        if name not in stored and not field.exclude:
+            default = field.get_default(call_default_factory=True, validated_data=vars(model))
+            if name in model.__pydantic_fields_set__ or vars(model).get(name) != default:
+                return True
     return False
 
 
-losses_in = LossSearch(_is_readable).losses
+losses_in = LossSearch(_read_bare).losses
 """Returns what a loaded value lacks of the stored one."""
 
 

@@ -114,6 +114,11 @@ class Record:
             self.assign(value, name, each)
         return value
 
+    def has_filled_fields(self, value: Any, given: Mapping[str, Any]) -> bool:
+        """Whether a field that was not given to `build` has something else than its default."""
+        others = [each for each in self.fields if each.name not in given and not each.name.startswith("_")]
+        return any(getattr(value, each.name, None) != _new(each) for each in others)
+
     def assign(self, value: Any, name: str, new: Any) -> None:
         """Set a field of an instance, even of a frozen one."""
         if self.style is Style.STRUCT:

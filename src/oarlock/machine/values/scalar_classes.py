@@ -55,8 +55,8 @@ def with_class(decoded: Any, name: str, enums: Sequence[Any]) -> Any:
         enums: The enums in the annotation of the value's field.
     """
     if name in _NUMBERS:
-        with suppress(ArithmeticError, ValueError):
-            if type(decoded) in _NUMBERS.values() and (number := _NUMBERS[name](decoded)) == decoded:
+        with suppress(ArithmeticError, TypeError, ValueError):
+            if lost_class(number := _NUMBERS[name](decoded), decoded, Scalars.NUMBERS):
                 return number
     elif name and type(decoded) in _PLAIN:
         # The enum may have been renamed.

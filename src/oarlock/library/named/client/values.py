@@ -25,6 +25,7 @@ from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
 from oarlock.machine.values.reader import ENCODED_TAG
 from oarlock.machine.values.type_tree import Kind, tree_of, with_subclasses
+from oarlock.machine.values.warnings import warn_once
 
 
 class StoredValue(msgspec.Struct, array_like=True):
@@ -51,7 +52,6 @@ class Values:
         self._type, self._tree = type_, tree_of(type_)
         schema = Schema(type_)
         self._types, self._classes = StoredTypes(type_), schema.classes
-        self._names = {each.cls.__name__ for each in self._tree.records}
         self._may_lose = any(each.cls is float or each.kind is Kind.RECORD for each in self._tree.walk())
 
     @property
@@ -150,28 +150,35 @@ class Values:
             value = codec.decode(raw)
             return with_details(value, placed(details, value, raw), trusted=False), []
         given = Stored(raw, details, translation.written, is_trusted=False)
-        # To another class, or to any class if plain data was stored, the value is input like any other.
-        is_edited = is_own or any(each.label in self._names for each in given.written)
-        found = load_stored(
-            codec,
-            given,
-            keeps=is_edited,
-            decode=None if is_own else codec.decode,
-            is_harmless=lambda loss: loss.place.key in retired,
-        )
-        for loss in found.changed:
-            is_rounded = loss.cause is Cause.ROUNDED and type(loss.stored) is int
-            if is_rounded or (loss.cause is Cause.REINTERPRETED and stored.types):
-                raise refusal_of(loss)
-        found.warn(
-            self, ": correct it before you write it again, or list the field in the handle's `retired`"
-        )
+        # Validators apply: a read destroys nothing, and no upgrade method could convert these values.
+        found = load_stored(codec, given, keeps=False, decode=None if is_own else codec.decode)
         losses = [each for each in found.unknown if not _has_default(each, given.written)]
-        losses += found.destroyed if is_edited else []
+        losses += self._judge(found.destroyed, given.written, retired)
         lost = {(each.place.label, str(each.place.key)) for each in losses if each.place.record}
         if found.changed:  # The search does not look into a container that has lost items.
             lost.update((each.label, each.field) for each in translation.dropped(raw))
         return with_details(found.value, found.details_from(given), trusted=False), [*lost]
+
+    def _judge(self, changes: list[FieldLoss], written: Types, retired: Collection[str]) -> list[FieldLoss]:
+        """Return the changes that a write must not make permanent. Raises `Untranslatable`."""
+        guarded = []
+        for loss in changes:
+            is_misread = loss.cause is Cause.REINTERPRETED and not loss.place.converter.has_run
+            if (loss.cause is Cause.ROUNDED and type(loss.stored) is int) or (is_misread and written):
+                raise refusal_of(loss)
+            # A writer of plain data has stored no types, and has left the meaning to the reader.
+            if not written or loss.place.key in retired:
+                continue
+            if loss.cause in (Cause.ROUNDED, Cause.TRIMMED):
+                guarded.append(loss)
+            else:
+                warn_once(
+                    self,
+                    f"the type or a validator of {str(loss.place) or self._label} changes a stored value "
+                    "when it is read, and a write makes that permanent: if that is intended, "
+                    "list the field in `retired`",
+                )
+        return guarded
 
 
 def _has_default(loss: FieldLoss, written: Types) -> bool:
