@@ -434,10 +434,9 @@ class MachineAdapter:
             self.running = command
             if command.time > sessions.now:
                 self._advance(command)  # before decoding, because a model's validator may read the clock
-            request = command.request
-            usual = decode_usual(command.data) if may_inline and type(request) is not Call else None
+            request, level = command.request, self.extensions.level
+            usual = decode_usual(command.data, level) if may_inline and type(request) is not Call else None
             if usual is None or (parts is not None and parts.replaced_part_of(usual[0].name)):
-                level = self.extensions.level
                 results.append(self._apply_one(command))
                 may_inline = may_inline and not self.extensions.tenure.stamp
                 if level < Since.FIXED_CONTEXT <= self.extensions.level:

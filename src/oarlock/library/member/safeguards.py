@@ -225,6 +225,8 @@ class Safeguards:
     async def snapshot(self) -> int:
         """Write a snapshot, and return its index. Raises `StorageError`."""
         level = self._machine.adapter.extensions.level
+        if NEEDS_UPGRADE in self._machine.snapshot_problem:
+            self._runtime.retry_snapshots()
         try:
             return (await self._runtime.write_snapshot()).snapshot.index
         except StorageError:
@@ -235,9 +237,13 @@ class Safeguards:
             raise
 
     async def _upgrade_when_needed(self) -> None:  # compat-level: 3
+        extensions = self._machine.adapter.extensions
         while True:
+            level = extensions.level  # If another member raises it meanwhile, this one has to retry, too.
+            await self._upgrade_for_snapshots(since=level)
             await asyncio.sleep(_MAINTENANCE_SECONDS)
-            await self._upgrade_for_snapshots(since=self._machine.adapter.extensions.level)
+            if level < Since.EXACT_STATES <= extensions.level:
+                self._runtime.retry_snapshots()
 
     async def _upgrade_for_snapshots(self, since: int) -> bool:
         """Raise the feature level if the state can have no snapshot at this one. Return whether it did."""
