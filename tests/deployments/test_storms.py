@@ -64,6 +64,69 @@ def test_an_undeclared_change_is_found(new: Any, message: str) -> None:
         storm(new.__base__, upgrade_to=new, seeds=range(40), members=3, seconds=1.0, faults=[])
 
 
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (banks.Bank, banks.Limited),
+        (banks.Bank, banks.NewCommand),
+        (banks.Club, banks.NewPart),
+        (banks.Bank, Everything),
+    ],
+)
+def test_with_builds_a_change_needs_no_declaration(old: Any, new: Any) -> None:
+    checked = []
+    storm(old, upgrade_to=new, builds=True, check=checked.append, seeds=[1], members=3, seconds=2.0)
+    assert {type(each) for each in checked} == {new}
+
+
+class Listed(banks.Bank):
+    def snapshot(self) -> list[tuple[str, int]]:
+        return [*self.money.items()]
+
+    def restore(self, money: list[tuple[str, int]]) -> None:
+        self.money = dict(money)
+
+
+class Unsteady(banks.Accounts):
+    @oarlock.command
+    def deposit(self, who: str, amount: int) -> int:
+        return self._add(who, id(self))
+
+
+class Wordy(banks.Accounts):
+    @oarlock.command
+    def deposit(self, who: str, amount: int) -> str:
+        return f"{self._add(who, amount)} euros"
+
+
+@pytest.mark.parametrize(
+    ("new", "check", "message"),
+    [
+        (Listed, None, "cannot continue from the old class's state"),
+        (Unsteady, None, "is not deterministic"),
+        (Wordy, None, r"deposit\(.*\) fails on a member with the"),
+        (banks.Limited, lambda bank: not bank.money, "the check does not hold"),
+    ],
+)
+def test_with_builds_a_faulty_new_class_is_found(new: Any, check: Any, message: str) -> None:
+    with pytest.raises(StormFailed, match=message):
+        storm(
+            banks.Bank,
+            upgrade_to=new,
+            builds=True,
+            check=check,
+            seeds=range(5),
+            members=3,
+            seconds=2.0,
+            faults=[],
+        )
+
+
+def test_builds_need_a_second_class() -> None:
+    with pytest.raises(oarlock.UsageError, match="upgrade_to"):
+        storm(banks.Bank, builds=True)
+
+
 PLANTED = [
     Mutation(
         "switch_with_a_majority",

@@ -71,6 +71,8 @@ class SnapshotState:
         """Whether the state machine may be corrupt, for example because a consistency check is pending."""
         self.unrepeatable_index: Callable[[], Index] | None = None
         """Returns the last entry that an empty member must get in a snapshot instead of applying it, or 0."""
+        self.may_write: Callable[[], bool] | None = None
+        """Returns False while no snapshot may be written, so followers need the entries after `newest`."""
         self.is_failing = False
         """Whether the driver has given up writing a snapshot for an empty member."""
 
@@ -204,7 +206,7 @@ def trim(raft: Raft) -> None:
     if few and log.bytes <= bytes_kept + bytes_kept // 4:
         return
     limit = min(raft.applied_index, log.stored_index)
-    if raft.config.keep_uncovered:
+    if raft.config.keep_uncovered or (raft.snapshots.may_write and not raft.snapshots.may_write()):
         newest = raft.snapshots.newest
         limit = min(limit, 0 if newest is None else newest.snapshot.index)
     if raft.leading is not None and log.bytes <= _bytes_max(raft):

@@ -131,6 +131,7 @@ class ObservedMachine:
         self, machine: Machine, name: str, checker: MachineChecker, on_applied: Callable[[int], None]
     ) -> None:
         self.machine = machine
+        self.gate = getattr(machine, "gate", None)
         self._name = name
         self._checker = checker
         self._on_applied = on_applied

@@ -47,12 +47,14 @@ class LibraryMember(AdapterWrapper):
         *,
         serving: ServeSettings | None = None,
         is_comparable: bool = True,
+        build: str = "",
     ) -> None:
         self.adapter = adapter
         self.is_comparable = is_comparable
         self.runtime: Runtime | None = None
-        self.components = Components(adapter, None, serving=serving, cpu_time=lambda: 0.0)
+        self.components = Components(adapter, None, build=build, serving=serving, cpu_time=lambda: 0.0)
         self._machine = self.components.machine
+        self.gate = self._machine.gate
         self._on_install = on_install
 
     @property

@@ -1,0 +1,155 @@
+"""Simulates the deployment of a user's new class with ``Replica(build=…)``.
+
+The two classes may give a command different effects. But the new one has to continue from the old one's
+snapshot, and each has to understand the calls that members with the other class forward.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from oarlock.errors import CommandFailed, IncompatibleCode, OarlockError, UsageError, WrongVersion
+from oarlock.machine import Command, StateMachine, encode_call, encode_query
+from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.declare import kind_of
+from oarlock.sim.checks.history import HistoryVerdict, Recorder
+from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.engine.member import SimMember
+from oarlock.sim.machine_tests.canonical_form import canonical, outcome, show
+from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
+from oarlock.sim.machine_tests.operations import Method, Operations
+from oarlock.sim.machine_tests.replica_under_test import Check, failure_of_check
+from oarlock.sim.workloads.builds.members import BuildMember, BuildMembers
+from oarlock.sim.workloads.workload import Client
+
+_OLD, _NEW = "old", "new"
+_FINAL_CALLS = 20
+"""The calls after the deployment, so that the new class runs however late the switch was."""
+
+
+class BuildUpgradeWorkload(BuildMembers):
+    """Implements `oarlock.sim.workloads.workload.Workload`, with the attributes of `MachineWorkload`."""
+
+    def __init__(
+        self,
+        name: str,
+        old: Callable[[], StateMachine],
+        new: Callable[[], StateMachine],
+        operations: Operations,
+        check: Check | None,
+    ) -> None:
+        super().__init__({_OLD: old, _NEW: new}, only_forward=True)
+        self._operations, self._check = operations, check
+        self._members: dict[str, SimMember] = {}
+        self.ledger = ExecutionHistory(name)
+        self.found: Finding | UsageError | None = None
+
+    def _report(self, found: Finding | UsageError) -> None:
+        self.found = self.found or found
+        asyncio.get_running_loop().call_exception_handler(
+            {"message": "the user's machine", "exception": found}
+        )
+
+    # ---- Server side
+
+    def member_started(self, member: SimMember) -> None:
+        member.expected = (IncompatibleCode,)  # `refused` judges these.
+        self._members[member.name] = member
+        super().member_started(member)
+
+    def refused(self, process: BuildMember, error: IncompatibleCode) -> None:
+        if process.build == _NEW:
+            self._report(
+                Finding(f"{self.ledger.machine} cannot continue from the old class's state", [str(error)])
+            )
+        elif (member := self._members.get(process.host)) is not None:
+            # After the switch, a member that is still to be deployed may be sent a new snapshot.
+            member.world.soon(lambda: self.deployer.deploy(member, _NEW, kill=True))
+
+    def check(self, process: BuildMember, command: Command) -> None:
+        adapter = process.adapter
+        state = canonical(adapter.state()) if isinstance(adapter.backend, ObjectBackend) else None
+        try:
+            self.ledger.note(process.host, replace(command, request=None), None, state, ())
+        except Finding as found:
+            self._report(found)
+        if (
+            process.build == _NEW
+            and self._check
+            and (wrong := failure_of_check(self._check, adapter, process.machine))
+        ):
+            self._report(
+                Finding(
+                    f"the check does not hold after command {self.ledger.place(command.index)}",
+                    [wrong, f"on {process.host}, whose state is then {show(state)}"],
+                )
+            )
+
+    async def handle(self, process: BuildMember, request: Any, timeout: float) -> Any:
+        drawn, arguments = request
+        method = self._own_method(process.machine, drawn, arguments)
+        try:
+            return outcome(await process.call(method, arguments, timeout))
+        except UsageError as error:
+            self._report(
+                Finding(
+                    f"{_text(method, arguments)} fails on a member with the {process.build} class",
+                    [str(error)],
+                )
+            )
+            raise
+        except Exception as error:
+            if isinstance(error, OarlockError) and not isinstance(error, CommandFailed):
+                raise
+            return outcome(error)
+
+    def _own_method(self, machine: Any, drawn: Method, arguments: tuple[Any, ...]) -> Method:
+        """Return a class's version of a method. Raises `WrongVersion` if its program makes no such call."""
+        method: Method | None = getattr(type(machine), drawn.__name__, None)
+        if method is None:
+            raise WrongVersion("this method is the other class's")
+        try:
+            if kind_of(method) == "query":
+                encode_query(machine, method, arguments, {})
+            else:
+                encode_call(method, arguments, {}, machine)
+        except UsageError as error:
+            if method is drawn:
+                self._report(error)
+            raise WrongVersion("this call is for the other class") from None
+        return method
+
+    # ---- Client side
+
+    async def client(self, client: Client) -> None:
+        self.deployer.begin(client.cluster)
+        while not client.stopping:
+            await self._call(client)
+
+    async def _call(self, client: Client) -> None:
+        await client.think()
+        try:
+            method, arguments = self._operations.draw(client.random)
+        except Exception as error:
+            return self._report(UsageError(f"drawing an operation failed: {type(error).__name__}: {error}"))
+        text = _text(method, arguments)
+        with client.calling(text, method.__name__, arguments, reads=kind_of(method) == "query") as call:
+            result = await client.ask((method, arguments))
+            client.returned(call, result, f"{text}: {show(result)}")
+
+    async def final(self, client: Client) -> None:
+        while not self.deployer.is_done:
+            await self._call(client)
+        for _ in range(_FINAL_CALLS):
+            await self._call(client)
+
+    def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
+        return HistoryVerdict(self.reported_difference(cluster))
+
+
+def _text(method: Method, arguments: tuple[Any, ...]) -> str:
+    return f"{method.__name__}({', '.join(map(show, arguments))})"

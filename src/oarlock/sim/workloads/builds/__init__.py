@@ -1,0 +1,5 @@
+"""Deployments with ``Replica(build=…)`` under faults.
+
+`members` runs the builds, and checks that only one executes each entry. `deployer` restarts the members with
+other builds. `workload` adds the clients of a ledger, as `oarlock.sim.machine_tests.builds` does for `storm`.
+"""

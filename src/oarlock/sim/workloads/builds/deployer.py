@@ -1,0 +1,136 @@
+"""`Deployer`: restarts the members with other builds, at first recklessly, and then as the guide says.
+
+While faults are injected, it kills or stops members at random moments, without a look at their health.
+Afterwards, it gives all members one build, and waits for the health of each. At any time, it runs a build
+once more if the status asks for that. It never accepts a new outcome, so no answer may change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from oarlock.monitoring.health import problem_of
+from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.engine.member import SimMember
+from oarlock.sim.workloads.library_member import LibraryMember
+
+_TICK_SECONDS = 0.1
+_RESCUE_SECONDS = 1.0
+"""How long a build has to be needed before it is run once more."""
+_HEALTH_SECONDS = 3.0
+"""How long to wait for a member's health. While no build has a majority, only the next restart helps."""
+_NEW_TARGET_SHARE = 0.2
+_ROLLBACK_SHARE = 0.25
+
+
+class Deployer:
+    """The deployments of one run.
+
+    Args:
+        processes: The latest process of each host.
+        only_forward: Whether the run ends with the last build, and only its canaries are rolled back.
+
+    Attributes:
+        is_done: Whether all members are healthy, and have the final build.
+        rescues: How often a build had to run once more.
+    """
+
+    def __init__(
+        self, builds: Sequence[str], processes: Mapping[str, LibraryMember], *, only_forward: bool
+    ) -> None:
+        self._builds, self._processes, self._only_forward = builds, processes, only_forward
+        self._assigned: dict[str, str] = {}
+        self._target = builds[0]
+        self._has_begun = self.is_done = False
+        self._stopping: dict[SimMember, int] = {}
+        """The members that are being stopped cleanly, with the number of that process."""
+        self._unneeded_at = self._restarted_at = 0.0
+        self._latest: SimMember | None = None
+        self.rescues = 0
+
+    def build_for(self, host: str) -> str:
+        """Return the build of a host's next process."""
+        return self._assigned.setdefault(host, self._target)
+
+    def begin(self, cluster: Cluster) -> None:
+        """Schedule the deployments. Idempotent."""
+        if self._has_begun:
+            return
+        self._has_begun, self._cluster, self._random = True, cluster, cluster.world.stream("builds")
+        self._assigned = dict.fromkeys(cluster.members, self._target)
+        self._target = self._builds[-1]
+        seconds, self._kill_share = cluster.parameters.safety_seconds, self._random.choice((0.0, 0.5, 1.0))
+        for _ in range(round(seconds * self._random.choice((0.5, 1.0, 2.0)))):
+            cluster.world.at(self._random.uniform(0.15, 0.95) * seconds, self._step)
+        cluster.world.after(_TICK_SECONDS, self._tick)
+
+    def _step(self) -> None:
+        members = [each for each in self._cluster.members.values() if not each.removed]
+        deployed = [each for each in members if self.build_for(each.name) == self._target]
+        if not self._only_forward and (deployed == members or self._random.random() < _NEW_TARGET_SHARE):
+            self._target = self._random.choice(self._builds)
+        build = self._target
+        if len(deployed) == 1 < len(members) and self._random.random() < _ROLLBACK_SHARE:
+            build = self._builds[0]
+        if others := [each for each in members if self.build_for(each.name) != build]:
+            self.deploy(self._random.choice(others), build, kill=self._random.random() < self._kill_share)
+
+    def _tick(self) -> None:
+        world = self._cluster.world
+        world.after(_TICK_SECONDS, self._tick)
+        for member, starts in [*self._stopping.items()]:
+            if not member.alive or member.starts != starts:
+                del self._stopping[member]
+                member.start()
+            elif member.runtime is None and member.wanted:
+                member.stop()  # It has lost the runtime in which it was waiting for the others.
+        if not self._rescue() and not self._stopping and world.now > self._cluster.parameters.safety_seconds:
+            self._finish()
+
+    def _rescue(self) -> bool:
+        """Run a build once more if the leader has asked for it long enough. Return whether it asks."""
+        leader, now = self._cluster.leader(), self._cluster.world.now
+        status = leader.status() if leader and leader.runtime and leader.runtime.stands_by else None
+        needed = status and status.machine and status.machine.build and status.machine.build.needed
+        if not needed:
+            self._unneeded_at = now
+        elif now > self._unneeded_at + _RESCUE_SECONDS:
+            self._unneeded_at = now
+            self.rescues += 1
+            self.deploy(self._random.choice(self._cluster.running()), needed, kill=True)
+        return bool(needed)
+
+    def _finish(self) -> None:
+        configuration = self._cluster.configuration()
+        if configuration is None:
+            return
+        members = [each for each in self._cluster.members.values() if each.id in configuration.ids]
+        late = [each for each in members if self.build_for(each.name) != self._target]
+        self.is_done = not late and (self.is_done or all(map(_is_healthy, members)))
+        has_waited = self._cluster.world.now > self._restarted_at + _HEALTH_SECONDS
+        if late and (has_waited or self._latest is None or _is_healthy(self._latest)):
+            self.deploy(late[0], self._target, kill=False)
+
+    def deploy(self, member: SimMember, build: str, *, kill: bool) -> None:
+        """Restart a member with a build. One that is down gets it when its fault ends."""
+        self._assigned[member.name] = build
+        self._latest, self._restarted_at = member, member.world.now
+        member.log("admin", f"gets the build {build}")
+        if (loop := member.host.process) is None or not member.alive:
+            return
+        process = self._processes.get(member.name)
+        if kill or process is None or member.runtime is None or process.runtime is not member.runtime:
+            member.kill()
+        elif member not in self._stopping:
+            loop.enter(lambda: member.spawn(_stop_cleanly(member, process)))
+        self._stopping[member] = member.starts
+
+
+async def _stop_cleanly(member: SimMember, process: LibraryMember) -> None:
+    await process.components.builds.before_stop()
+    member.world.soon(member.stop)
+
+
+def _is_healthy(member: SimMember) -> bool:
+    status = member.status() if member.runtime is not None else None
+    return status is not None and not problem_of(status)
