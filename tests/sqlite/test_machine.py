@@ -113,6 +113,7 @@ def test_a_migration_survives_a_storm(tmp_path: Any, monkeypatch: pytest.MonkeyP
 
     options: Any = {"commands": [(Bank.transfer, draw)], "check": check, "seeds": [1], "members": 3}
     assert storm(Bank, upgrade_to=IndexedBank, seconds=1.5, **options).commands
+    assert storm(Bank, upgrade_to=IndexedBank, builds=True, seconds=1.5, **options).commands
     gc.collect()
     assert not os.listdir(tmp_path)
 

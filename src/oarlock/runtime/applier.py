@@ -70,6 +70,9 @@ class Gate(Protocol):
     @property
     def reason(self) -> str: ...
 
+    @property
+    def may_snapshot(self) -> bool: ...
+
     def admit(self, entries: Sequence[Entry]) -> int:
         """Return how many entries to apply before asking again. With 0, the member stands by."""
 
@@ -105,6 +108,8 @@ class Applier:
     def __post_init__(self) -> None:
         self._clock = self.host.clock
         self._gate: Gate | None = getattr(self.machine, "gate", None)
+        if (gate := self._gate) is not None:
+            self.raft.snapshots.may_write = lambda: gate.may_snapshot
         self._term = 0
         self._task: asyncio.Task[None] | None = None
         """Applies a batch that is slow or waits for disk space."""

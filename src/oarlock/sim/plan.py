@@ -94,7 +94,7 @@ PROCEDURES: tuple[Procedure, ...] = get_args(Procedure)
 _RECIPES = {6: "recipes", 14: "named"}
 """The workloads with remote clients, by seed modulo 16. A fixed rule leaves the other seeds' plans alone."""
 _WITHOUT_RECIPES = ("kv", "etcd", "sessions")
-DRAWN_WORKLOADS = (*_WITHOUT_RECIPES, *_RECIPES.values(), FLEET)
+DRAWN_WORKLOADS = (*_WITHOUT_RECIPES, *_RECIPES.values(), FLEET, "builds")
 """The workloads that some seeds select."""
 
 DivergenceKind = Literal["extra_lock", "lost_locks", "extra_key", "wrong_count"]
@@ -258,6 +258,8 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
     """Generate the random parameters and fault schedule for a seed."""
     if workload == FLEET or (workload is None and seed % 8 == 2):
         return _draw_fleet(seed)
+    if workload == "builds" or (workload is None and seed % 16 == 5):
+        return _draw_builds(seed)
     plan = _draw_plan(seed, workload or _RECIPES.get(seed % 16))
     if workload is None and plan.parameters.workload not in ("kv", "etcd"):
         plan = _with_archive(plan, random.Random(f"{seed}/plan/archive"))
@@ -313,6 +315,17 @@ def _with_newcomers(plan: Plan, rng: random.Random) -> Plan:
         )
         faults = tuple(msgspec.structs.replace(fault, at=fault.at + CLAIM_SECONDS) for fault in faults)
     return msgspec.structs.replace(plan, parameters=parameters, faults=faults, accident=accident)
+
+
+def _draw_builds(seed: int) -> Plan:
+    """Draw the usual faults, for a small and short run. The workload adds the deployments."""
+    plan = _draw_plan(seed, "builds")
+    members, seconds = min(plan.parameters.members, 5), min(plan.parameters.safety_seconds, 8.0)
+    parameters = msgspec.structs.replace(
+        plan.parameters, members=members, safety_seconds=seconds, think_seconds=0.1
+    )
+    faults = tuple(fault for fault in plan.faults if fault.at < seconds)
+    return msgspec.structs.replace(plan, parameters=parameters, faults=faults)
 
 
 def _draw_fleet(seed: int) -> Plan:

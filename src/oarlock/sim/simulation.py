@@ -80,12 +80,19 @@ def _safeguards() -> Workload:
     return SafeguardsWorkload()
 
 
+def _builds() -> Workload:
+    from oarlock.sim.workloads.builds.workload import BuildsWorkload
+
+    return BuildsWorkload()
+
+
 WORKLOADS: dict[str, Callable[[], Workload]] = {
     "kv": _kv,
     "etcd": _etcd,
     "sessions": SessionsWorkload,
     FLEET: SessionsWorkload,
     "recipes": _recipes,
+    "builds": _builds,
     "safeguards": _safeguards,
     "named": lambda: _recipes(named=True),
 }

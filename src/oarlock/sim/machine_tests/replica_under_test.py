@@ -46,6 +46,17 @@ def modules_of(machine: type) -> tuple[str, ...]:
     return tuple(name for name in dict.fromkeys(names) if name in sys.modules)
 
 
+def failure_of_check(check: Check, adapter: MachineAdapter, machine: object) -> str:
+    """Run the user's own check, and return why it fails, or ""."""
+    try:
+        return "it returned False" if adapter.ask(partial(check, machine)) is False else ""
+    except Exception as error:
+        wrong = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
+        if where := traceback.extract_tb(error.__traceback__)[1:]:
+            wrong += f"\n  in {where[-1].filename}, line {where[-1].lineno}: {where[-1].line}"
+        return wrong
+
+
 class ReplicaUnderTest:
     """One simulated replica of a user's state machine, which is compared with the other replicas.
 
@@ -195,17 +206,7 @@ class ReplicaUnderTest:
         return {each.__name__: each(self.machine) for each in queries}
 
     def _check_invariant(self, command: Command) -> None:
-        if self._check is None:
-            return
-        wrong = ""
-        try:
-            if self.adapter.ask(partial(self._check, self.machine)) is False:
-                wrong = "it returned False"
-        except Exception as error:
-            wrong = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
-            if where := traceback.extract_tb(error.__traceback__)[1:]:
-                wrong += f"\n  in {where[-1].filename}, line {where[-1].lineno}: {where[-1].line}"
-        if wrong:
+        if self._check is not None and (wrong := failure_of_check(self._check, self.adapter, self.machine)):
             place = "" if self._ledger is None else self._ledger.place(command.index)
             raise Finding(
                 f"the check does not hold after command {place}",

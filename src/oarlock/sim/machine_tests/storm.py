@@ -25,6 +25,7 @@ import msgspec
 from oarlock.errors import OarlockError, UsageError
 from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.sim.engine.event_log import EventLog
+from oarlock.sim.machine_tests.builds import BuildUpgradeWorkload
 from oarlock.sim.machine_tests.canonical_form import show
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.operations import Asked, Draw, Operations
@@ -78,6 +79,7 @@ def storm(
     machine: Callable[[], StateMachine | Machine],
     *,
     upgrade_to: Callable[[], StateMachine] | None = None,
+    builds: bool = False,
     commands: Sequence[Asked] | None = None,
     queries: Sequence[Asked] | None = None,
     operations: Draw | None = None,
@@ -97,6 +99,8 @@ def storm(
         machine: the class, or a factory function.
         upgrade_to: a new class to deploy in a rolling upgrade, with rollbacks. Clients call the commands of
             both the old and the new class, but queries and `check` run only on the new class.
+        builds: whether that upgrade uses ``Replica(build=…)``, so that the two classes may compute different
+            results. `sessions` and `atomic` then have no effect.
         commands: the commands to call, or None for all. If an item of `commands` is a method, its arguments
             are generated from its annotations. An item can also be a (method, function) pair, where the
             function takes a `random.Random` and returns an argument tuple.
@@ -128,13 +132,15 @@ def storm(
         raise UsageError(
             "an upgrade needs two classes, and no fresh_processes: test the new class alone for those"
         )
+    if builds and old is None:
+        raise UsageError("builds=True tests a deployment: name the new class in upgrade_to")
     origin = None if fresh_processes is False or old is not None else origin_of(make)
     if fresh_processes and origin is None:
         raise UsageError(
             f"a fresh process cannot import {machine!r}: define it at the top level of a module, or omit "
             "fresh_processes"
         )
-    made, before = _example(make), None if old is None else _example(old)
+    made, before = _example(make, builds), None if old is None else _example(old, builds)
     name = type(made).__name__
     asked = Operations(made, commands, queries, operations, before)
     print(f"storm: {name}, {_name_seeds(chosen)}")
@@ -142,8 +148,12 @@ def storm(
     ledgers: list[ExecutionHistory] = []
     for seed in chosen:
         plan = _plan(seed, members, seconds, faults, changes=0 if old is None else _UPGRADE_CHANGES)
-        workload = MachineWorkload(
-            make, asked, sessions=sessions, check=check, seed=seed, atomic=atomic, old=old
+        workload = (
+            BuildUpgradeWorkload(name, old, make, asked, check)
+            if builds
+            else MachineWorkload(
+                make, asked, sessions=sessions, check=check, seed=seed, atomic=atomic, old=old
+            )
         )
         reports.append(_run(name, plan, workload))
         ledgers.append(workload.ledger)
@@ -164,7 +174,7 @@ def storm(
     return done
 
 
-def _example(make: Any) -> Any:
+def _example(make: Any, needs_snapshots: bool) -> Any:
     """Return an instance of the class under test.
 
     Raises `UsageError` if the class cannot be tested, for example because its annotated types are not
@@ -177,6 +187,8 @@ def _example(make: Any) -> Any:
         )
     with closing(MachineAdapter(made)) as adapter:
         adapter.backend.open(None, is_new=True)
+        if needs_snapshots and not adapter.can_snapshot:
+            raise UsageError(f"builds hand the state over in a snapshot, but {type(made).__name__} has none")
     return made
 
 
@@ -225,7 +237,7 @@ def _plan(
     return msgspec.structs.replace(plan, parameters=parameters, faults=kept)
 
 
-def _run(name: str, plan: Plan, workload: MachineWorkload) -> Report:
+def _run(name: str, plan: Plan, workload: MachineWorkload | BuildUpgradeWorkload) -> Report:
     """Run one simulation; may raise `StormFailed` or `UsageError`."""
     log = EventLog()
     logger = logging.getLogger("oarlock")
