@@ -169,9 +169,10 @@ class Applier:
 
     def halt(self, error: OarlockError) -> None:
         """Stop applying entries, and fail the pending requests."""
-        if str(error) != str(self.halted):
-            severity = logging.INFO if isinstance(error, StandsBy) else logging.ERROR
-            _log.log(severity, "this member has stopped applying entries: %s", error)
+        if isinstance(error, StandsBy):
+            _log.info("this member forwards its calls: %s", error)
+        elif str(error) != str(self.halted):
+            _log.error("this member has stopped applying entries: %s", error)
         self.halted = error
         self.proposals.fail_all(self.refusal)
         self.reads.fail_all(self.refusal)

@@ -30,6 +30,7 @@ from oarlock.host.unix import require_unix
     multiple=True,
     help="A file with the secret. Repeat it during a rotation. [OARLOCK_SECRET, the secret itself]",
 )
+@click.option("--build", help="The build of MODULE:CLASS, if the other members have one.")
 @click.option("--cluster-token", help="As on the other members.")
 @click.option("--election-timeout", type=float, metavar="SECONDS", help="As on the other members.")
 @click.option("--heartbeat-interval", type=float, metavar="SECONDS", help="As on the other members.")

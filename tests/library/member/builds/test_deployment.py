@@ -13,6 +13,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Queue
+from oarlock.library.member.admin_requests import send_request
 from oarlock.library.member.builds import deployment
 from oarlock.machine.levels import INITIAL_LEVEL
 from oarlock.monitoring.doctor import diagnose
@@ -219,6 +220,20 @@ async def test_errors_health_and_doctor_name_the_build_that_has_to_run_once_more
     await shops.deploy("a", Shop)
     await shops.deploy("a", NewShop)
     assert await shops["a"].query(Shop.sold) == [(1, "Shop")]
+
+
+async def test_a_member_that_is_only_silent_is_named_and_not_overruled(shops: Shops, monkeypatch) -> None:
+    canary = await shops.with_canary()
+    await shops.stop("b")
+    await canary.submit(Shop.sell, 1)
+    channel = shops["c"]._access.running().out_of_band
+    with monkeypatch.context() as patched:
+        patched.setattr(channel, "send", lambda payload, to: None)
+        await shops.start("b", NewShop, waits=False)
+        await until(lambda: "the state may be on c, which is silent" in canary.health().reason)
+        with pytest.raises(oarlock.OarlockError, match="c may have the state"):
+            await asyncio.to_thread(send_request, shops.directory / "a", "accept", PATIENCE)
+    assert await canary.submit(Shop.sell, 2) == "NewShop"
 
 
 class RetypedShop(Shop):

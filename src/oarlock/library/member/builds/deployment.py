@@ -300,7 +300,11 @@ class Deployment:
     # ---- The operator's way on
 
     def _accepting_tenure(self) -> Tenure:
-        reports = self._roster.reports
+        runtime, reports = self._runtime, self._roster.reports
+        for member in runtime.others if runtime.stands_by else ():
+            if member not in reports and runtime.is_connected(member):
+                name = member_name(runtime.raft, member)
+                raise UsageError(f"{name} may have the state, and only be busy: wait for it, or stop it")
         if not self._runtime.stands_by or rules.awaited_tenure(reports) is None:
             raise UsageError(
                 "there is nothing to accept: this member does not wait for a build to run once more"

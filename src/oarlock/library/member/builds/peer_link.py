@@ -28,6 +28,8 @@ from oarlock.raft.types import NOBODY
 
 _GREETING_SECONDS = 1.0
 _RETRY_SECONDS = 0.02
+_DRAIN_SECONDS = 1.0
+"""How long the commands in flight may keep the link from turning to a better server."""
 
 
 class PeerLink(Link):
@@ -45,17 +47,25 @@ class PeerLink(Link):
         self._roster, self._tunnels, self._obstacle = roster, tunnels, obstacle
         self._server = NOBODY
         self._line = Line()
+        self._commands, self._best_at = 0, self.time()
         self._has_refused = False
         """Whether the server has refused a command since the last update, so that its report is outdated."""
 
     def obstacle(self) -> str:
         return self._obstacle() or "the member that executes commands does not respond"
 
+    @property
+    def _has_better_server(self) -> bool:
+        return bool(self._roster.servers) and self._server not in self._roster.servers
+
     def update(self) -> None:
         """Follow a `Roster.update`."""
-        servers = self._roster.servers
+        if not self._has_better_server:
+            self._best_at = self.time()
+        # A retry would get the cached outcome of a failed command, which lacks the exception's class.
+        has_drained = not self._commands or self.time() > self._best_at + _DRAIN_SECONDS
         is_gone = self._server not in self._roster.reports
-        if self.channel is not None and (is_gone or (servers and self._server not in servers)):
+        if self.channel is not None and (is_gone or (self._has_better_server and has_drained)):
             self._disconnected(self.channel)
         self._has_refused = False
         self._line.wake()
@@ -90,7 +100,7 @@ class PeerLink(Link):
         if self._staying.done():
             return True  # They fail with `Stopped`.
         server = self._roster.reports.get(self._server)
-        if server is None or self._has_refused or not self.is_connected:
+        if server is None or self._has_refused or self._has_better_server or not self.is_connected:
             return False
         return server.tenure.allows(server.build) and not server.tenure.is_paused
 
@@ -106,11 +116,14 @@ class PeerLink(Link):
                 except TimeoutError:
                     break
                 left = max(deadline - self.time(), 0.001)
+            self._commands += 1
             try:
                 return await super().send(command, left, patience - (timeout - left), overtime)
             except Busy as error:
                 if error.code != "other_build":
                     raise
+            finally:
+                self._commands -= 1
             self._has_refused = True
             if not runs_application(call.name):
                 await asyncio.sleep(_RETRY_SECONDS)

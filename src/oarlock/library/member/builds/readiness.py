@@ -88,8 +88,11 @@ class Readiness:
         runtime, reports = self._runtime, self._roster.reports
         if (tenure := rules.awaited_tenure(reports)) is not None:
             where = member_name(runtime.raft, tenure.accepted_by) if tenure.accepted_by else "any member"
+            cause = "no running member has the state, so"
+            if silent := [member_name(runtime.raft, each) for each in runtime.others if each not in reports]:
+                cause = f"the state may be on {' or '.join(silent)}, which is silent. Unless it returns,"
             return (
-                f"no running member has the state, so {describe(tenure.build)} has to run once more: "
+                f"{cause} {describe(tenure.build)} has to run once more: "
                 f"start it on {where}, and wait until that member is healthy. {_ACCEPT}"
             )
         if not self._roster.servers:

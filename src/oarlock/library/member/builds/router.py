@@ -220,6 +220,10 @@ class Router:
                         return await (here if is_local else elsewhere)(left)
                     finally:
                         del self._reads[interrupt]
+            except RequestTimeout:
+                if is_local and left == timeout:
+                    raise
+                break  # The error would name the rest of the timeout, and perhaps no cause.
             except TimeoutError:
                 if not interrupt.expired():
                     raise
