@@ -335,7 +335,7 @@ def _accept_build(data_dir: Path, yes: bool) -> None:
         f"`oarlock inspect DATA_DIR --from {first}` lists these commands."
     )
     if not yes:
-        raise Failure("nothing was changed: add --yes to go on")
+        raise Failure("nothing was changed. If any member is down, first try to start it; else add --yes")
 
 
 def _warn_of(data_dir: Path, request: str, timeout: float) -> None:
