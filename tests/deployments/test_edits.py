@@ -256,6 +256,23 @@ async def test_a_new_member_waits_for_a_snapshot_that_fails_at_first(
     assert (await values(fleet), errors) == ([100] * 2, [])
 
 
+class Renamed(oarlock.StateMachine):
+    total: int = 0
+
+    @oarlock.command
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+
+async def test_a_new_member_that_cannot_read_the_snapshot_names_the_declaration(fleet: Fleet) -> None:
+    await found(fleet, "a")
+    await fleet["a"].submit(Counter.add, 100)
+    fleet.machine = Renamed
+    with pytest.raises(oarlock.OarlockError, match="__oarlock_was__"):
+        await fleet.start("b")
+
+
 class Unsaved(Counter):
     def snapshot(self) -> int:
         if self.value:

@@ -184,6 +184,8 @@ class Reads:
                 if self._loop.time() >= deadline:
                     raise
             except Stopped:
+                if self.runtime.failed.done():  # The error of a pending read does not say why.
+                    raise Stopped(f"the member stopped: {self.runtime.failed.result()}") from None
                 if not await self._resumes_by(deadline):
                     raise
             await asyncio.sleep(_RETRY_SECONDS)
