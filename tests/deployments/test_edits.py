@@ -329,6 +329,17 @@ async def test_a_new_host_compares_its_commands_with_those_of_the_members(
     assert caplog.text.count(WARNING) == 1
 
 
+async def test_an_edit_that_a_build_protects_gives_no_warning(
+    fleet: Fleet, caplog: pytest.LogCaptureFixture
+) -> None:
+    for machine, total in ((Counter, 1), (Doubled, 3)):
+        fleet.machine = machine
+        await fleet.start("a", build=machine.__name__)
+        assert await fleet["a"].submit(Counter.add, 1) == total
+        await fleet.stop("a")
+    assert WARNING not in caplog.text
+
+
 class Declared(Doubled, version=2):
     pass
 
