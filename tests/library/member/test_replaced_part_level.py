@@ -5,13 +5,15 @@ from pathlib import Path
 import pytest
 
 import oarlock
-from oarlock.batteries import Dict, Parts
+from oarlock.batteries import Dict
 from oarlock.machine.levels import Since
 from tests.polling import until
 from tests.unused import unused_url
 
 
-class Shop(Parts):
+class Shop(oarlock.StateMachine):
+    stock: Dict[str, int]
+
     def __init__(self) -> None:
         self.stock = Dict[str, int]()
 
