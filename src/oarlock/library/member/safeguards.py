@@ -241,6 +241,11 @@ class Safeguards:
         while True:
             level = extensions.level  # If another member raises it meanwhile, this one has to retry, too.
             await self._upgrade_for_snapshots(since=level)
+            parts = self._machine.adapter.commands.original_parts
+            if level < Since.CURRENT_PARTS and parts is not None and parts.replaced():
+                # A member that loads a later snapshot would acknowledge commands that the others lose.
+                with suppress(OarlockError):
+                    await self._features.enable(Since.CURRENT_PARTS, PEER_SECONDS)
             await asyncio.sleep(_MAINTENANCE_SECONDS)
             if level < Since.EXACT_STATES <= extensions.level:
                 self._runtime.retry_snapshots()
