@@ -37,6 +37,7 @@ def test_a_stored_snapshot_is_read_with_its_sessions() -> None:
     assert member.apply(retry) == [1]
     assert member.rows()["audit"] == [(1, "ann", "bob", 5, "", 1)]
     assert member.adapter.version == 2
+    assert not member.adapter.backend.surprises
     assert member.snapshot()[:2] == snapshot[:2] == b"\xc1\x03"
     with pytest.raises(NewerVersion):
         Member(Bank()).load(snapshot)
@@ -124,6 +125,25 @@ def test_an_upgrade_runs_at_its_place_in_a_batch() -> None:
     assert [row[-1] for row in member.rows()["audit"]] == [1, 2, 2]
 
 
+def test_an_upgrade_that_comes_too_late_is_reported() -> None:
+    class Early(Bank, version=2):
+        pass
+
+    class Edited(Bank, version=2):
+        @oarlock.upgrade(to=2)
+        def add_index(self) -> None:
+            self.db.execute("create index by_source on audit (target)")
+
+    def warnings_after(cls: Any) -> str:
+        (member := Member(cls())).apply(encode_switch(2))
+        later = Member(IndexedBank()).load(member.snapshot()).restarted()
+        return "".join(later.adapter.backend.surprises.values())
+
+    assert not warnings_after(IndexedBank)
+    for cls in (Early, Edited):
+        assert "move it into an upgrade to version 3" in warnings_after(cls)
+
+
 def migrated_family(*statements: str) -> Member:
     class Migrating(Script, version=2):
         @oarlock.upgrade(to=2)
@@ -147,10 +167,11 @@ def test_an_upgrade_replaces_a_table_without_deleting_what_refers_to_it() -> Non
     assert member.run("delete from parents", "select * from children") == []
 
 
-def test_a_replaced_table_issues_no_key_again() -> None:
+@pytest.mark.parametrize("copy", ["insert into new select id from children where age > 18", ""])
+def test_a_replaced_table_issues_no_key_again(copy: str) -> None:
     member = migrated_family(
         "create table new (id integer primary key autoincrement)",
-        "insert into new select id from children where age > 18",
+        copy,
         "drop table children",
         "alter table new rename to children",
     )
@@ -172,10 +193,11 @@ def test_what_another_sqlite_has_computed_for_an_index_is_computed_again() -> No
     assert rows == [[2.2], [2.2]]
 
 
-@pytest.mark.parametrize("column", ["text default true", "text as (json_extract(name, '$.a'))"])
+@pytest.mark.parametrize("column", ["blob as (name)", "text as (json_extract(name, '$.a'))"])
 def test_a_column_that_sqlite_dislikes_prevents_no_snapshot(column: str) -> None:
     member = Member(Script())
-    member.run("insert into parents values (1, 'ann')", f"alter table parents add more {column}")
+    member.run(f"create table t (name text) {'strict' * (sqlite3.sqlite_version_info < (3, 41))}")
+    member.run("insert into t values ('ann')", f"alter table t add more {column}")
     assert member.restarted().sums() == member.sums()
 
 

@@ -60,6 +60,10 @@ def member(request: pytest.FixtureRequest) -> Member:
         ("; /**/ create table t (a unique on conflict rollback)", "only `schema` and upgrades"),
         ("alter table notes add p references parents deferrable initially deferred", "only `schema`"),
         ("with t as (select 1) INSERT/**/Or -- \n RollBack into parents values (2, 'ann')", "UNIQUE"),
+        ("insert into notes values ('b', cast(x'ff' as text)) returning value", "Could not decode"),
+        ("alter table notes add column done varchar(5) default FALSE", "integer column"),
+        ("select :name", "as a dict"),
+        ("select ?32767", "32766"),
         ("select 1; select 2", "one statement"),
     ],
 )
@@ -161,6 +165,25 @@ def test_commands_share_a_commit_only_where_that_makes_no_difference(cls: Any, c
     member.adapter.backend.store.copy._writer.raw.set_trace_callback(seen.append)
     member.apply(*(member.encode(Script.run, [sql]) for sql in (ANN, "drop table notes", BOB, "select 1")))
     assert sum(each.startswith("commit") for each in seen) == commits
+
+
+def test_a_failed_read_keeps_no_query_at_an_old_state(member: Member) -> None:
+    member.run(ANN)
+    with pytest.raises(sqlite3.OperationalError, match="decode") as _kept:
+        member.machine.select("select cast(x'ff' as text) from parents")
+    member.run(BOB, "alter table notes add column has_text integer default false")
+    assert member.machine.select("select count(*) as a$b from parents") == [[2]]
+
+
+def test_a_drop_does_not_depend_on_unfinished_cursors() -> None:
+    class Dropping(Script):
+        @oarlock.command
+        def drop(self) -> None:
+            _kept = self.db.execute("select * from sqlite_schema")
+            self.db.execute("drop table notes")
+
+    (machine := Dropping()).drop()
+    assert machine.select("select 1 from sqlite_schema where name = 'notes'") == []
 
 
 def test_an_exhausted_counter_is_no_full_disk(member: Member) -> None:

@@ -22,7 +22,7 @@ from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.clock import CommandClock, now
 from oarlock.machine.context import DecimalSettings
-from oarlock.machine.declare import StateMachine
+from oarlock.machine.declare import StateMachine, upgrades_of
 from oarlock.machine.dispatcher import upgrade_failure
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Steps, TakesLong, run_steps
@@ -30,6 +30,7 @@ from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable
 from oarlock.machine.versions import SWITCH, NewerVersion, at_version, declared_by
 from oarlock.sqlite.capture import DatabaseCapture
+from oarlock.sqlite.migrations import checksum_of_upgrade
 from oarlock.sqlite.schema import check_unedited, quoted
 from oarlock.sqlite.store import Store
 
@@ -49,6 +50,8 @@ class _Head(msgspec.Struct, array_like=True):
     sessions: list[SessionRecord]
     decimal: DecimalSettings | None
     extensions: StoredExtensions | None
+    upgrades: list[int]
+    """The `checksum_of_upgrade` of each upgrade that has run."""
 
 
 _decode_head = msgpack_decoder(_Head).decode
@@ -71,6 +74,7 @@ class SqliteBackend(Backend):
         self._is_busy = False
         """Whether the database is ahead of the applied index, so that it must not be captured."""
         self._has_migrated = False
+        self._upgrades: list[int] = []
 
     def open(self, data_dir: str | None, *, is_new: bool) -> None:
         self.store.open(None if data_dir is None else Path(data_dir), is_new=is_new)
@@ -80,6 +84,7 @@ class SqliteBackend(Backend):
 
     def reset(self) -> None:
         self.store.replace(None)
+        self._upgrades = []
 
     def close(self) -> None:
         self.store.close()
@@ -159,6 +164,7 @@ class SqliteBackend(Backend):
             except Exception as error:
                 self.check_storage()
                 raise upgrade_failure(method, index, error) from error
+            self._upgrades.append(checksum_of_upgrade(version, method))
 
     # ---- Snapshots
 
@@ -180,6 +186,7 @@ class SqliteBackend(Backend):
                 sessions.stored(extensions.level),
                 decimal,
                 built_in,
+                self._upgrades,
             )
         )
         return self._capture(_MAGIC + len(head).to_bytes(_SIZE_BYTES) + head)
@@ -217,7 +224,7 @@ class SqliteBackend(Backend):
                 ) from None
         return DecodedSnapshot(
             Sessions.from_records(head.now, head.sessions),
-            copy,
+            (copy, head.upgrades),
             head.version,
             extensions=head.extensions,
             decimal=head.decimal,
@@ -225,8 +232,16 @@ class SqliteBackend(Backend):
 
     def install(self, prepared: DecodedSnapshot, applied_index: int, *, used: bool) -> None:
         self.store.mark_used()
-        self.store.replace(prepared.state)
+        copy, self._upgrades = prepared.state
+        self.store.replace(copy)
         self._is_busy = False
+        for version, function in upgrades_of(type(self.machine)):
+            if version <= prepared.version and checksum_of_upgrade(version, function) not in self._upgrades:
+                self.surprises[function.__name__] = (
+                    f"the upgrade {function.__qualname__} was added or edited after the cluster had reached "
+                    f"version {version}, so the tables lack that change: move it into an upgrade to version "
+                    f"{prepared.version + 1}"
+                )
 
 
 def _split(chunks: Iterator[bytes]) -> tuple[_Head, Iterator[bytes]]:

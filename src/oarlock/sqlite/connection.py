@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from itertools import islice
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -44,6 +45,14 @@ ROWID_TOO_HIGH = (
     f"an INTEGER PRIMARY KEY must be below {ROWID_LIMIT}, because SQLite would soon choose keys at random: "
     "use a lower key, or a table WITHOUT ROWID"
 )
+_LIMITS = {
+    sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER: 32766,
+    sqlite3.SQLITE_LIMIT_EXPR_DEPTH: 1000,
+    sqlite3.SQLITE_LIMIT_FUNCTION_ARG: 127,
+    sqlite3.SQLITE_LIMIT_COLUMN: 2000,
+    sqlite3.SQLITE_LIMIT_COMPOUND_SELECT: 500,
+}
+"""The defaults of the oldest supported SQLite. Some builds allow more, so a command would fail on others."""
 _CACHE_KIB = 16 << 10
 """The page cache of a connection, and the memory in which it sorts."""
 
@@ -108,6 +117,8 @@ class Connection:
         self.raw = connect(path)
         self.raw.set_authorizer(self._rules.authorize)
         self.run(f"pragma cache_size = -{_CACHE_KIB}")
+        for category, limit in _LIMITS.items():
+            self.raw.setlimit(category, limit)
         if writes:
             self._rules.override_functions(self.raw)
         else:
@@ -132,17 +143,25 @@ class Connection:
         cursor = self._start(statement, plain_parameters(parameters))
         if cursor.description is not None and not statement.has_returning:
             if at_once:
-                return Cursor(self._call(cursor.fetchall), cursor.description)
+                return Cursor(self._fetch_all(cursor), cursor.description)
             self._cursors.add(cursor)
             return Cursor(iter(lambda: self._call(cursor.fetchone), None), cursor.description)
         # An unfinished write would prevent the savepoint of a nested command.
-        rows = self._call(cursor.fetchall) if statement.has_returning else ()
-        count = self.run("select changes()")[0][0] if statement.begins_with_cte else cursor.rowcount
+        rows = self._fetch_all(cursor) if statement.has_returning else ()
+        count = self.run("select changes()")[0][0] if statement.verb == "with" else cursor.rowcount
         return Cursor(rows, cursor.description, count, cursor.lastrowid if count else None)
+
+    def _fetch_all(self, cursor: sqlite3.Cursor) -> list[Any]:
+        with closing(cursor):  # After an error, its traceback would keep the statement running.
+            return self._call(cursor.fetchall)
 
     def _start(self, statement: Statement, parameters: Any) -> sqlite3.Cursor:
         if statement.needs_own_transactions and not self.is_migrating:
             raise UsageError("only `schema` and upgrades can define anything with DEFERRED or ROLLBACK")
+        if statement.has_named_parameters and not isinstance(parameters, dict):  # Only Python 3.14 checks it.
+            raise UsageError("give named parameters as a dict, or write ? for each of them")
+        if statement.verb == "drop":
+            self.close_cursors()  # Otherwise, it would matter whether an unfinished one has been collected.
         self.may_have_new_schema |= statement.changes_schema
         try:
             cursor = self._call(self.raw.execute, statement.sql, parameters)

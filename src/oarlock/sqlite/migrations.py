@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import inspect
 import sqlite3
 from collections.abc import Callable
+from typing import Any
+from zlib import crc32
 
 from oarlock.sqlite.connection import Connection
-from oarlock.sqlite.schema import quoted
+from oarlock.sqlite.schema import find_tokens, quoted
 
 _MISSING_PARENTS = """
     select child.name, key."table" from sqlite_schema child, pragma_foreign_key_list(child.name) key
@@ -24,13 +27,15 @@ def run_upgrade(writer: Connection, upgrade: Callable[[], object]) -> None:
     upgrade()
     writer.check()
     # A table that replaces another would continue after its highest row, and so reuse deleted keys.
-    for name, counter in _counters(writer).items():
-        if counter < counters.get(name, 0):
-            writer.execute("update sqlite_sequence set seq = ? where name = ?", (counters[name], name))
+    present = _counters(writer)
+    for name, sql in writer.run("select name, sql from sqlite_schema where type = 'table' order by name"):
+        if present.get(name, 0) < counters.get(name, 0) and "autoincrement" in sql.lower():
+            writer.execute("delete from sqlite_sequence where name = ?", (name,))
+            writer.execute("insert into sqlite_sequence values (?, ?)", (name, counters[name]))
     for table, parent in writer.run(_MISSING_PARENTS):
         raise sqlite3.IntegrityError(
             f"{table} refers to the missing table {parent} (to replace a table, create the new one, drop the "
-            "old one, and then rename the new one)"
+            "old one, rename the new one, and create its indexes and triggers again)"
         )
     for table, _, parent, _ in writer.run("select * from pragma_foreign_key_check limit 1"):
         raise sqlite3.IntegrityError(
@@ -43,6 +48,17 @@ def _counters(writer: Connection) -> dict[str, int]:
     """Return the last key that AUTOINCREMENT has issued in each table."""
     has_counters = writer.run("select 1 from sqlite_schema where name = 'sqlite_sequence'")
     return dict(writer.run("select name, seq from sqlite_sequence")) if has_counters else {}
+
+
+def checksum_of_upgrade(version: int, method: Callable[..., Any]) -> int:
+    """Identify an upgrade by the strings in its body, which unlike its bytecode outlast a new Python."""
+    function = inspect.unwrap(method)
+    constants = function.__code__.co_consts
+    values = [value for each in constants for value in (each if type(each) is tuple else [each])]
+    texts = [each for each in values if type(each) is str and each != function.__doc__]
+    return crc32(
+        ascii((version, sorted([token[0] for token in find_tokens(each)] for each in texts))).encode()
+    )
 
 
 def rebuild_computed_indexes(writer: Connection) -> None:

@@ -40,8 +40,9 @@ def check_unedited(label: str, schema: str, original: str) -> None:
             around = slice(max(place - _SHOWN_TOKENS, 0), place + _SHOWN_TOKENS)
             raise IncompatibleCode(
                 f"{label}.schema was edited: it has {' '.join(ours[around])!r:.200}, but the data was "
-                f"created with {' '.join(theirs[around])!r:.200}. Restore the schema, raise the class's "
-                "version, and change the tables in a method with @oarlock.upgrade"
+                f"created with {' '.join(theirs[around])!r:.200}. Restore the schema, which is in "
+                "sqlite/schema.sql of a member's data directory, and change the tables in a method with "
+                "@oarlock.upgrade"
             )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -10,6 +11,11 @@ from oarlock.errors import UsageError
 from oarlock.sqlite.schema import find_tokens
 
 _CACHED_STATEMENTS = 256
+_NAMED_PARAMETER = re.compile(r"[:@]|(?<![\w$])\$")
+_TEXT_WITH_BOOLEAN_DEFAULT = re.compile(
+    r"alter .* add (?:column )?+\S+ \w*(?:text|char|clob).* default [( ]*(?:true|false)\b"
+)
+"""SQLite 3.40 reads such a default as a number, and stores it as text, which corrupts an index on it."""
 
 
 class Statement(NamedTuple):
@@ -23,7 +29,9 @@ class Statement(NamedTuple):
     needs_own_transactions: bool
     """Whether it may define what a savepoint cannot contain: a deferred foreign key, or a ROLLBACK."""
     has_returning: bool
-    begins_with_cte: bool
+    has_named_parameters: bool
+    verb: str
+    """The first word, in lower case."""
 
 
 @lru_cache(_CACHED_STATEMENTS)
@@ -36,8 +44,11 @@ def examine(sql: str) -> Statement:
             start, end = tokens[place + 2].span()
             sql, rolls_back = f"{sql[:start]}abort{sql[end:]}", True
             break
+    if _TEXT_WITH_BOOLEAN_DEFAULT.match(" ".join(words)):
+        raise UsageError("a new text column cannot default to TRUE or FALSE: make it an integer column")
+    has_names = any(_NAMED_PARAMETER.match(sql, each.start()) for each in tokens)
     needs_own = changes_schema and ("deferred" in words or "rollback" in words)
-    return Statement(sql, rolls_back, changes_schema, needs_own, "returning" in words, words[0] == "with")
+    return Statement(sql, rolls_back, changes_schema, needs_own, "returning" in words, has_names, words[0])
 
 
 def plain_parameters(parameters: Any) -> list[Any] | dict[str, Any]:
