@@ -170,7 +170,7 @@ def answer_join(
         committed_configuration=roster_of(known),
         committed_configuration_index=index,
         is_connected=connected.__contains__,
-        barrier=barrier,
+        configuration_barrier=barrier,
         change_membership=change_membership,
     )
     handler = JoinHandler(runtime, lambda learner: has_started, lambda: history)

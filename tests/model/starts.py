@@ -111,7 +111,7 @@ class Joins:
             committed_configuration_index=0,
             removed=Future(),
             is_connected=lambda member: False,
-            barrier=barrier,
+            configuration_barrier=barrier,
             change_membership=change_membership,
         )
         handler = JoinHandler(runtime, lambda learner: False, lambda: History(1), Callers.AUTHENTICATED)

@@ -39,12 +39,12 @@ class Answering:
     def is_connected(self, member: int) -> bool:
         return member == self._running
 
-    async def barrier(self) -> None:
+    async def configuration_barrier(self) -> None:
         self.committed_configuration = self._new
 
     async def change_membership(self, change: Change) -> None:
         if change.expected_index not in (0, self._index):
-            await self.barrier()
+            await self.configuration_barrier()
             raise ChangeRefused(ChangeReason.OUTDATED, "the configuration has changed")
         self.committed_configuration = planned(self._new, change, lambda learner: True)
 
