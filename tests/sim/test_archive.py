@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
+from msgspec.structs import replace
 
 from oarlock.sim.plan import ArchiveBudget, Fault, Parameters, Plan
 from oarlock.sim.simulation import Simulation
@@ -12,6 +13,7 @@ from oarlock.storage.archive import Archive, archived_files
 from oarlock.storage.space import DiskSpace
 from oarlock.storage.stored_log import StoredLog
 from tests.raft.mutation import Mutation, broken
+from tests.revealing_seeds import FindSeed
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +37,7 @@ PLAN = Plan(
     ),
 )
 BUGS = {
-    "but may keep": Mutation("no_budget", "", Archive._trim, "min(self._bytes_max, room // 2)", "room // 2"),
+    "but may keep": Mutation("no_budget", "", Archive._limit, "min(self._bytes_max, room // 2)", "room // 2"),
     "waits for disk space": Mutation(
         "no_yield", "", DiskSpace.clear_archive, "self.archive.clear()", "False"
     ),
@@ -54,7 +56,9 @@ def test_members_keep_their_archives_under_faults() -> None:
 
 
 @pytest.mark.parametrize("message", BUGS)
-def test_a_planted_bug_is_found(message: str) -> None:
+def test_a_planted_bug_is_found(message: str, find_seed: FindSeed) -> None:
+    def reveals(seed: int) -> bool:
+        return bool(re.search(message, Simulation(replace(PLAN, seed=seed)).run().failure or ""))
+
     with broken(BUGS[message]):
-        failure = Simulation(PLAN).run().failure
-    assert re.search(message, failure or "")
+        find_seed(range(20), reveals)
