@@ -62,12 +62,15 @@ def shares_mapped_files() -> bool:
     return any(len(fields) > 5 and not fields[5].startswith(_ANONYMOUS) for fields in mappings)
 
 
-async def run_in_child(work: Callable[[], Iterable[bytes]], cause: Cause, *, confined: bool) -> list[bytes]:
+async def run_in_child(
+    work: Callable[[], Iterable[bytes]], cause: Cause, *, confined: bool, is_urgent: bool = False
+) -> list[bytes]:
     """Fork at once, and return what a function yields in the child, except for empty messages.
 
     Args:
         cause: Explains the pause of the fork itself, which copies the page tables.
         confined: Whether the child is ended as soon as it tries to use a file, a socket or another program.
+        is_urgent: Whether callers wait for the child, which then keeps its parent's priority.
 
     Raises:
         ChildFailed: There is no complete result.
@@ -79,7 +82,7 @@ async def run_in_child(work: Callable[[], Iterable[bytes]], cause: Cause, *, con
     with open(reading, "rb", buffering=0) as pipe:  # noqa: ASYNC230 - It is already open.
         try:
             with activity(cause):
-                child = _Child(_fork(work, writing, confined))
+                child = _Child(_fork(work, writing, confined, 0 if is_urgent else NICENESS))
         except (OSError, RuntimeError, ImportError) as error:
             raise ChildFailed(f"it cannot be forked: {error}") from None
         finally:
@@ -184,7 +187,7 @@ class _Child:
         return "it has ended without a result"
 
 
-def _fork(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool) -> int:
+def _fork(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool, niceness: int) -> int:
     import ctypes  # A member with a small state never needs it.
 
     libc, parent, posix = ctypes.CDLL(None), os.getpid(), _posix()
@@ -202,7 +205,7 @@ def _fork(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool) -> int
                         libc.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)) == 0
                         and os.getppid() == parent
                     ):
-                        _be_child(work, pipe, confined, libc)
+                        _be_child(work, pipe, confined, niceness, libc)
                 finally:
                     os._exit(1)
         return int(pid)
@@ -212,13 +215,15 @@ def _fork(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool) -> int
             gc.enable()
 
 
-def _be_child(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool, libc: Any) -> NoReturn:
+def _be_child(
+    work: Callable[[], Iterable[bytes]], pipe: int, confined: bool, niceness: int, libc: Any
+) -> NoReturn:
     posix = _posix()
     pipe = _close_all_but(pipe)
     with suppress(OSError):  # If memory runs out, the kernel is to kill the child rather than the member.
         Path("/proc/self/oom_score_adj").write_text("1000")
     with suppress(OSError):
-        os.nice(NICENESS)
+        os.nice(niceness)
     gc.freeze()
     gc.enable()
     if confined:

@@ -111,6 +111,7 @@ class LargeCaptures:
 
     Attributes:
         is_closing: Whether the member stops, so that no command waits for a capture.
+        is_urgent: Returns whether all commands of the cluster wait for this member's snapshot.
     """
 
     def __init__(
@@ -125,6 +126,7 @@ class LargeCaptures:
         self._may_fork = None if may_fork is None else bool(may_fork)
         self._cpu_time = cpu_time
         self.is_closing = False
+        self.is_urgent: Callable[[], bool] = lambda: False
         self._clock = asyncio.get_running_loop().time
         self._turn = asyncio.Lock()
         self._snapshots = 0
@@ -183,7 +185,7 @@ class LargeCaptures:
     async def _snapshot_in_steps(
         self, begin: Callable[[], Stepwise[Capture]], may_hand_over: bool
     ) -> Capture:
-        if may_hand_over:
+        if may_hand_over and not self.is_urgent():
             await self._hand_over()
         unpause = self._runtime.pause_applying()
         try:
@@ -221,7 +223,7 @@ class LargeCaptures:
     async def _wait_for_permit(self) -> None:
         """Wait for this member's turn again, because a new leader knows nothing of the old one's permits."""
         runtime, deadline = self._runtime, self._clock() + _PERMIT_SECONDS
-        while not self.is_closing and self._clock() < deadline:
+        while not (self.is_closing or self.is_urgent()) and self._clock() < deadline:
             if await runtime.renew_snapshot_permit():
                 return
 
@@ -371,7 +373,7 @@ class LargeCaptures:
             return None
         try:
             *chunks, last = await forked_work.run_in_child(
-                lambda: _with_report(work), cause, confined=confined
+                lambda: _with_report(work), cause, confined=confined, is_urgent=self.is_urgent()
             )
             report = msgspec.msgpack.decode(last, type=_Report)
             if report.may_be_of_child:

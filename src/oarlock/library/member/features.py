@@ -171,8 +171,9 @@ class Features:
     def require_latest(self) -> int:
         """Return the cluster's level. Raises `WrongVersion` with the obstacle if it is not this release's."""
         if (level := self._machine.extensions.level) < LEVEL:
-            obstacle = self.obstacle(LEVEL, by_operator=True) or "try again"
-            raise WrongVersion(f"the features of Oarlock {RELEASES[LEVEL]} are not enabled: {obstacle}")
+            missing = OLDEST_PEER_LEVEL if level < OLDEST_PEER_LEVEL else LEVEL
+            obstacle = self.obstacle(missing, by_operator=True) or "try again"
+            raise WrongVersion(f"the features of Oarlock {RELEASES[missing]} are not enabled: {obstacle}")
         return level
 
     def could_begin_at(self, level: int) -> bool:

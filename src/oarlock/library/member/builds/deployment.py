@@ -88,6 +88,8 @@ class Deployment:
         self._router = self._frontend.reads.router = Router(
             roster, self._machine.adapter, self._tunnels, self._readiness.obstacle, self._awaits_first_build
         )
+        if self._machine.captures is not None:
+            self._machine.captures.is_urgent = lambda: roster.stored_index < self._gate.custody.due
         subscribe(runtime, Segment, self._tunnels.receive)
         subscribe(runtime, Acceptance, self._log_acceptance)
         runtime.startup.require_for_health(Step.BUILD, self._health_problem)
@@ -196,6 +198,8 @@ class Deployment:
         has_executor = any(self._gate.tenure.allows(reports[each].build) for each in self._roster.servers)
         if is_switch and has_executor and not self._gate.is_in_force:
             return  # That member knows whether it can write the snapshot.
+        if is_switch and self._gate.tenure.number and self._roster.is_capturing:
+            return  # The snapshot for the switch, and so all commands, would wait for that capture.
         may_fail = self._gate.is_in_force and (machine.snapshot_problem or machine.omissions)
         if is_switch and may_fail and not self._awaits_first_build():
             await runtime.write_snapshot()  # If this fails, a switch would only stop the commands.

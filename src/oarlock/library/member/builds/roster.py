@@ -29,7 +29,7 @@ class Announcement(msgspec.Struct, frozen=True, tag="build"):
     snapshot: StoredSnapshot | None
     """The snapshot that the report offers."""
     is_transferring: bool
-    """Whether the sender is writing or fetching a snapshot."""
+    """Whether the sender is capturing its state, or fetching a snapshot."""
     sources: int
     """The sender's `Code.sources`."""
     heard: tuple[NodeId, ...]
@@ -66,6 +66,12 @@ class Roster:
         """The index of this member's newest snapshot, or 0."""
         stored = self.runtime.raft.snapshots.intact
         return 0 if stored is None else stored.snapshot.index
+
+    @property
+    def is_capturing(self) -> bool:
+        """Whether this member writes a snapshot, or takes the checksums of a large state."""
+        captures = self._machine.captures
+        return bool(self.runtime.raft.snapshots.describing) or (captures is not None and captures.is_busy)
 
     @property
     def is_tentative(self) -> bool:
@@ -113,7 +119,7 @@ class Roster:
             leaving=tuple(self.leaving),
         )
         snapshots = runtime.raft.snapshots
-        is_transferring = runtime.fetching or bool(snapshots.describing)
+        is_transferring = runtime.fetching or self.is_capturing
         return Announcement(
             report, snapshots.intact, is_transferring, self._machine.code.sources, (*self._heard,)
         )
