@@ -304,17 +304,20 @@ def _upgrade(data_dir: Path | None, config: Path | None) -> None:
 
 async def _upgrade_cluster(access: RemoteAccess) -> None:
     from oarlock.library.remote.messages import GetStatus
-    from oarlock.machine.levels import LEVEL, RELEASES
+    from oarlock.machine.levels import LEVEL, OLDEST_PEER_LEVEL, RELEASES
 
     click.echo(f"The cluster is at version {await access.upgrade(_CONNECT_SECONDS)}.")
     status = json.loads(await access.ask(GetStatus, _CONNECT_SECONDS, repeat=True))
     features = f"features of Oarlock {RELEASES[LEVEL]}"
-    if status["machine"].get("level", 0) < LEVEL:
-        raise Failure(
+    if (level := status["machine"].get("level", 0)) < LEVEL:
+        problem = (
             f"the {features} are not enabled, because a member is down or runs an earlier release: "
             "`oarlock replica status` shows the members"
         )
-    click.echo(f"The {features} are enabled.")
+        if level < OLDEST_PEER_LEVEL:
+            raise Failure(problem)
+        click.echo(f"Warning: {problem}", err=True)
+    click.echo(f"The features of Oarlock {RELEASES[min(level, LEVEL)]} are enabled.")
 
 
 @replica_command.command("accept-build", short_help="Go on without a build that cannot run once more.")
