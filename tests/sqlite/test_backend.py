@@ -14,7 +14,9 @@ import pytest
 import oarlock
 from oarlock import DiskFailure, DiskFull, IncompatibleCode, StorageError
 from oarlock.batteries import Counter
+from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.machine import CaptureFailed, encode_in_session, encode_open
+from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.versions import NewerVersion, encode_switch
 from oarlock.sqlite.checksums import add_checksums
 from tests.sqlite.members import Bank, IndexedBank, Member, Script, SharingScript
@@ -247,3 +249,19 @@ def test_checksums_do_not_fill_the_disk(
     monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=next(left)))
     with pytest.raises(CaptureFailed, match=reason):
         Member(Bank()).sums()
+
+
+def test_unchanged_code_can_give_a_follower_a_snapshot_before_its_replay_ends(tmp_path: Path) -> None:
+    """A new leader may need that follower to commit the rest of its replay."""
+
+    def after_transfers(cls: Any, count: int) -> CheckedMachine:
+        member = Member(cls())
+        with closing(CheckedMachine(member.adapter, tmp_path)) as checked:
+            apply_inline(checked, *member.entries(*[member.encode(Bank.transfer, "ann", "bob", 1)] * count))
+            return checked
+
+    after_transfers(Bank, 3)
+    with closing(after_transfers(Bank, 2).capture()) as capture:
+        assert Member(Bank()).load(b"".join(capture.chunks())).machine.last_id() == 2
+    with pytest.raises(oarlock.OarlockError, match="only verified"):
+        after_transfers(IndexedBank, 2).capture()
