@@ -278,7 +278,11 @@ class CheckedMachine:
             raise OarlockError("another build is in force, whose snapshots this member fetches instead")
         if self._is_suspect() or self._is_verifying:
             raise CaptureFailed("this member's state is being verified")
-        if self.applied_index < self.replay.last:
+        # A leader that has dropped applied entries may need to send a snapshot before it can commit the rest.
+        will_be_accepted = self.replay.is_unchanged and not self.adapter.has_skipped_validators
+        if self.applied_index < self.replay.last and (
+            self.adapter.backend.is_derived or not will_be_accepted
+        ):
             # The snapshot would replace the log, from which the previous code can still rebuild the state.
             raise OarlockError(f"the replay is only verified at index {self.replay.last}")
 
