@@ -71,6 +71,7 @@ class Locator:
         self._hints: dict[NodeId, tuple[Member, float]] = {}
         self._questions: dict[NodeId, asyncio.Task[Survey]] = {}
         self._clock = asyncio.get_running_loop().time
+        self._collected_at = self._clock()
         runtime.configuration_observers.append(lambda configuration: self._use_hints())
 
     def answer(self, caller: Presence) -> HelloRejected:
@@ -120,7 +121,8 @@ class Locator:
 
         An unanswered question stays open for the next call, because all members may be slow.
         """
-        self._questions = {peer: task for peer, task in self._questions.items() if not task.done()}
+        if self._clock() - self._collected_at > _PROMPT_SECONDS:
+            self._forget_answers()  # They may be out of date.
         for each in self._connected():
             if each.id in members and each.id not in self._questions:
                 asking = survey(each.peer_urls, self._presence(), self._environment)
@@ -129,6 +131,8 @@ class Locator:
         if asked:
             await asyncio.wait(asked.values(), timeout=_PROMPT_SECONDS)
         results = {peer: task.result() for peer, task in asked.items() if task.done()}
+        self._collected_at = self._clock()
+        self._forget_answers()
         found = [each for result in results.values() for each in result.found.values() if self._is_ours(each)]
         silent = [peer for peer in members if peer not in results or results[peer].silent]
         return found, [*filter(self._runtime.may_be_running, silent)]
@@ -136,6 +140,9 @@ class Locator:
     def close(self) -> None:
         for task in self._questions.values():
             task.cancel()
+
+    def _forget_answers(self) -> None:
+        self._questions = {peer: task for peer, task in self._questions.items() if not task.done()}
 
     async def _ask(self, urls: list[str]) -> list[Presence]:
         """Return the members of this history at these addresses, and report those of any other."""

@@ -1,7 +1,8 @@
 """Passes on the vote of a member with `bootstrap_expect` that stops, because it may never return.
 
 The member waits for a learner that is busy, cut off or still catching up. It does not wait for one that has
-exited or is stopping too, so a full stop is quick.
+exited or is stopping too, so a full stop is quick. If all members that answer are stopping, it waits for the
+others only if they are enough for a majority.
 """
 
 from __future__ import annotations
@@ -34,8 +35,8 @@ def may_pass_vote(runtime: Runtime, expected: int) -> bool:
     configuration = runtime.configuration
     if not _votes(runtime):
         return _is_on_offer(runtime)
-    has_spare = configuration.joint or len(configuration.voters) > expected
-    return has_spare or any(map(runtime.may_be_running, configuration.learners))
+    has_spare = len(configuration.voters) > expected
+    return has_spare or _is_changing(runtime) or any(map(runtime.may_be_running, configuration.learners))
 
 
 async def pass_vote_on(runtime: Runtime, locator: Locator) -> None:
@@ -56,13 +57,15 @@ async def _take_step(runtime: Runtime, locator: Locator) -> bool:
         return _is_on_offer(runtime) and _may_have_majority(runtime)
     found, silent = await locator.ask_members(runtime.others)
     configuration = runtime.configuration
-    silent += [each.member.id for each in found if each.may_stay]
+    undecided = silent + [each.member.id for each in found if each.may_stay]
     facts = ClusterFacts(locator.own, configuration, runtime.configuration_index, found)
     others_stay = not all(each.is_stopping for each in found)
     if not _votes(runtime):
         return False
-    if _may_have_majority(runtime) and (others_stay or silent):
-        if configuration.joint or runtime.node_id not in configuration.voters:
+    fewest_voters = min(len(configuration.voters), facts.own.expected)
+    is_full_stop = not others_stay and len(undecided) < majority(fewest_voters)
+    if _may_have_majority(runtime) and not is_full_stop:
+        if _is_changing(runtime):
             return True  # The change that is in progress may need this member's acknowledgement.
         changes = parting_changes(facts)
         for change in changes:
@@ -71,16 +74,20 @@ async def _take_step(runtime: Runtime, locator: Locator) -> bool:
                 _log.info("this member has passed its vote on")
                 return False
         is_spare = len(configuration.voters) > facts.own.expected
-        if changes or any(is_spare or each in configuration.learners for each in silent):
+        if changes or any(is_spare or each in configuration.learners for each in undecided):
             return True
-    remaining = len(staying_voters(facts)) + sum(each in configuration.voters for each in silent)
-    if others_stay and remaining < majority(len(configuration.voters)):
+    remaining = len(staying_voters(facts)) + sum(each in configuration.voters for each in undecided)
+    if (others_stay or silent) and remaining < majority(len(configuration.voters)):
         _log.warning(_KEEPS_VOTE, "no other member can take it")
     return False
 
 
 def _votes(runtime: Runtime) -> bool:
     return runtime.raft.may_stand()
+
+
+def _is_changing(runtime: Runtime) -> bool:
+    return runtime.configuration.joint or runtime.node_id not in runtime.configuration.voters
 
 
 def _is_on_offer(runtime: Runtime) -> bool:

@@ -27,6 +27,7 @@ from typing import cast
 
 from oarlock.errors import OarlockError
 from oarlock.raft import Configuration
+from oarlock.raft.quorum import majority
 from oarlock.raft.types import Change
 from oarlock.runtime.leaving import leave
 from oarlock.runtime.runtime import Runtime
@@ -185,9 +186,10 @@ class Orchestrator:
 
     def _full_stop(self) -> None:
         containers = self._fleet.containers
-        # Until it is evicted, a member whose host has vanished looks like one that is only cut off.
-        has_vanished = len(cast(Configuration, self._fleet.configuration()).ids) > len(containers)
-        seconds = GRACE_SECONDS if has_vanished else _FULL_STOP_SECONDS
+        # Until their eviction, enough vanished members look like a new deployment that is only cut off.
+        vanished = len(cast(Configuration, self._fleet.configuration()).ids) - len(containers)
+        may_wait = vanished >= majority(self._fleet.parameters.bootstrap_expect)
+        seconds = GRACE_SECONDS if may_wait else _FULL_STOP_SECONDS
         for container in containers:
             self._world.after(self._random.uniform(0.0, 0.1), container.stop)
         if not self._run_until(lambda: not any(each.alive for each in containers), seconds):
