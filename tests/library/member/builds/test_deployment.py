@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import oarlock
+import oarlock.sync
 from oarlock.batteries import Queue
 from oarlock.library.member.admin_requests import send_request
 from oarlock.library.member.builds import deployment
@@ -158,6 +159,23 @@ async def test_sessions_locks_workers_watches_and_clients_carry_on_across_the_sw
             switched.set()
     assert sorted(each.result() for each in users) == [0, 1, 2]
     await shops["a"].submit(NewShop.clear)  # The member that still has the old build cannot object.
+
+
+async def test_a_blocking_member_forwards_and_keeps_its_lock_across_the_switch(shops: Shops) -> None:
+    await shops.start("abc", Shop)
+    await shops.stop("a")
+    loop = asyncio.get_running_loop()
+    place = {"name": "a", "data_dir": shops.directory / "a", "initial_cluster": shops.urls}
+
+    def use() -> list[tuple[int, str]]:
+        replica = oarlock.sync.Replica(NewShop(), **place, build="NewShop", request_timeout=PATIENCE)
+        with replica, replica.lock("till", ttl=PATIENCE):
+            replica.submit(Shop.sell, 1)
+            asyncio.run_coroutine_threadsafe(shops.deploy("b", NewShop), loop).result()
+            replica.submit(Shop.sell, 2)
+            return replica.query(Shop.sold)
+
+    assert await asyncio.to_thread(use) == [(1, "Shop"), (2, "NewShop")]
 
 
 async def keep_selling(replica: Any, first: int, answers: dict[int, str], stop: asyncio.Event) -> None:
