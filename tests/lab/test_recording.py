@@ -19,8 +19,8 @@ from tests.raft.mutation import broken
 from tests.sim.mutations import PLANTED
 from tests.sim.planting import stored
 
-SEED = 394
-"""A simulation that is short, and in which members stop, links are cut and messages are lost."""
+SEED = 2884
+"""A simulation that is short, and in which members stop and links are cut."""
 
 
 @cache

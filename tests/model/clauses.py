@@ -13,7 +13,7 @@ from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.high_water_marks import HighWaterMarks
 from oarlock.node.history import HistoryTracker
 from oarlock.node.instance import MemberInstance
-from oarlock.node.node import Node
+from oarlock.node.node import Node, _first_of
 from oarlock.node.replacement import JoinHandler, retry_join
 from oarlock.node.suspect_data import stored_suspicion
 from oarlock.raft import reconfiguration
@@ -724,7 +724,7 @@ NEEDED = {
         "self._join(runtime.node_id)",
         "self._join()",
     ): ("new member without a log", KEEPS_ID),
-    Clause("a leader's log ends the lookup", Node._find_others, "FIRST_COMPLETED", "ALL_COMPLETED"): (
+    Clause("a leader's log ends the lookup", _first_of, "FIRST_COMPLETED", "ALL_COMPLETED"): (
         "new member without a log",
         HEALS,
     ),

@@ -28,16 +28,16 @@ class CommandRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     call: bytes
     result: bytes
     """Is empty if the result cannot be encoded."""
-    time: int
-    version: int
-    level: int
+    time: int = 0
+    version: int = 0
+    level: int = 0
     failure: str = ""
     """For a command that may be half done: the reason of the `Gap` that takes its place."""
 
     @classmethod
     def of_failure(cls, index: int, call: bytes, why: str) -> CommandRecord:
         # compat-client: 0.6, whose workers decode the call, and announce a gap because it has no result
-        return cls(index, bytes(call), b"", time=0, version=0, level=0, failure=why)
+        return cls(index, bytes(call), b"", failure=why)
 
     @property
     def size(self) -> int:
