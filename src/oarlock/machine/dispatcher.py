@@ -159,6 +159,11 @@ class MachineAdapter:
         self.fingerprints = Fingerprints()
 
     @property
+    def is_unused(self) -> bool:
+        """Whether no command of a program has run yet. After a snapshot has been loaded, one may have."""
+        return not self.replaced_at and self.last_run.keys() <= {ENABLE, SWITCH}
+
+    @property
     def version(self) -> int:
         """The state machine version that the cluster uses as of `applied_index`."""
         return self.cluster_version.number

@@ -35,6 +35,13 @@ def test_a_run_switches_builds_and_is_reproducible() -> None:
     assert len({*workload.executed_by.values()}) > 1
 
 
+@pytest.mark.slow
+def test_a_member_that_lags_in_a_new_cluster_also_waits_for_the_first_build() -> None:
+    """With this seed, the member would get a snapshot before any build is logged."""
+    with quiet():
+        assert Simulation(draw(9113493)).run().failure is None
+
+
 @pytest.mark.mutations
 @pytest.mark.parametrize(
     ("mutation", "symptom"),

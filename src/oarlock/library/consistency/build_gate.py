@@ -57,6 +57,14 @@ class BuildGate:
 
     @property
     def may_snapshot(self) -> bool:
+        # A member that loaded a snapshot from before the first build could not tell that its cluster is new,
+        # and would not let commands wait for that build.
+        is_too_early = bool(self.own) and not self.tenure.number and self._adapter.is_unused
+        return self.has_own_state and not is_too_early
+
+    @property
+    def has_own_state(self) -> bool:
+        """Whether this member's build was in force with its present state."""
         return self.custody.is_native and self._adapter.applied_index >= self.accepted_at
 
     @property

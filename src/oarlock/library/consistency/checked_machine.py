@@ -274,8 +274,10 @@ class CheckedMachine:
     def _check_capturable(self) -> None:
         if (error := self.halted()) is not None:
             raise OarlockError(f"this member applies nothing: {error}")
-        if not self.gate.may_snapshot:
+        if not self.gate.has_own_state:
             raise OarlockError("another build is in force, whose snapshots this member fetches instead")
+        if not self.gate.may_snapshot:
+            raise OarlockError("the cluster has not logged its first build yet")
         if self._is_suspect() or self._is_verifying:
             raise CaptureFailed("this member's state is being verified")
         # A leader that has dropped applied entries may need to send a snapshot before it can commit the rest.

@@ -17,9 +17,9 @@ import msgspec
 from oarlock.errors import WrongVersion
 from oarlock.host.advice import wording
 from oarlock.machine import MachineAdapter
-from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, NotEnabled, encode_enable
+from oarlock.machine.built_in.extensions import BEGIN_EPOCH, NotEnabled, encode_enable
 from oarlock.machine.levels import INITIAL_LEVEL, LEVEL, OLDEST_PEER_LEVEL, RELEASES, Since
-from oarlock.machine.versions import SWITCH, encode_switch
+from oarlock.machine.versions import encode_switch
 from oarlock.raft.quorum import agreed
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.rollout import Rollout
@@ -90,7 +90,7 @@ class Features:
         runtime, machine, extensions = self._runtime, self._machine, self._machine.extensions
         await runtime.barrier()
         if (restored := self._restored) is None:
-            is_new = not self._had_data and self._is_unused()
+            is_new = not self._had_data and self._machine.is_unused
             if is_new:
                 await self._await_announcements(self._has_lowest_level)
             level = machine.commands.lowest_level
@@ -106,15 +106,11 @@ class Features:
         self._restored, self._prepared = None, True
         await asyncio.sleep(_NOTICE_SECONDS)
 
-    def _is_unused(self) -> bool:
-        """Whether no command of a program has run yet, as far as this member has applied the log."""
-        return not self._machine.replaced_at and self._machine.last_run.keys() <= {ENABLE, SWITCH}
-
     def _has_lowest_level(self) -> bool:
         return self._machine.extensions.level <= Since.BUILT_INS
 
     def _needs_first_version(self) -> bool:
-        return self._machine.version < self._machine.code_version and self._is_unused()
+        return self._machine.version < self._machine.code_version and self._machine.is_unused
 
     async def _log_first_version(self) -> None:
         """Switch a new cluster to the highest version of all members that are there.
@@ -178,7 +174,7 @@ class Features:
 
     def could_begin_at(self, level: int) -> bool:
         """Whether no command has run yet, and no member is known to lack a level."""
-        return self._is_unused() and self._common_level() >= level
+        return self._machine.is_unused and self._common_level() >= level
 
     def obstacle(self, needed: int, by_operator: bool = False) -> str:
         """Return what keeps the cluster from a level, or ""."""

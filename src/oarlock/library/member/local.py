@@ -326,7 +326,7 @@ class LocalAccess(MemberAccess):
         runtime = self.running()
         await self.frontend.reads.barrier(min(timeout, self._assembly.limits.request_timeout))
         self.frontend.reads.check_readable()
-        if not self._components.machine.gate.may_snapshot:
+        if not self._components.machine.gate.has_own_state:
             raise with_code(Busy("this member stands by: ask one with the build in force"), "other_build")
         if not self._machine.can_snapshot:
             raise UsageError(
