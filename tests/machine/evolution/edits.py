@@ -151,6 +151,12 @@ KEPT = {
         "Row(x=[1, 2], old=[])",
         "row.x + row.old == [1, 2]",
     ),
+    "items moved to a field with a validator": Edit(
+        model("x: list[int]", "old: list[int]"),
+        model("x: list[int]", "old: list[int]", MOVE_IN_MODEL, validator("x or []", "before", "old")),
+        "Row(x=[1, 2], old=[])",
+        "row.x + row.old == [1, 2]",
+    ),
     "other alternative": validated("int | str", "0", "'abc'", "before"),
     "plain data masked": validated("dict[str, Any]", "dict.fromkeys(x, '***')", "{'a': [1]}", "before"),
     "keys merged": validated("dict[str, int]", LOWER, "{'A': 1, 'a': 2}"),

@@ -130,6 +130,29 @@ def test_a_change_of_a_named_value_draws_a_warning(name: str, caplog: Any) -> No
     assert values.write(new.rows[0], "rows", ()) != stored
 
 
+MISREAD = {
+    "merged keys": edits.retyped(model, "dict[str, int]", "dict[int, int]", "{'1': 1, '01': 2}"),
+    "padded text in a set": edits.retyped(model, "set[str]", "set[int]", "{'007'}"),
+    "large int in a set": edits.retyped(data, "set[int]", "set[float]", "{2**53 + 1}"),
+    "large int beside a validator": edits.converted("set[int]", "set[float]", "x", "{2**53 + 1}", ""),
+    "capped minutes": edits.retyped(model, "list[int]", "list[timedelta]", "[2, 3]", "", validator("x[:1]")),
+}
+
+
+@pytest.mark.parametrize("name", MISREAD)
+def test_a_container_does_not_hide_that_a_named_value_is_misread(name: str) -> None:
+    with pytest.raises(oarlock.UsageError, match=r"Row\.x: .*(another meaning|rounded)"):
+        read_by_name(MISREAD[name])
+
+
+def test_a_conversion_that_drops_items_draws_a_warning(machine: str, caplog: Any) -> None:
+    edit = edits.converted("list[int]", "list[str]", "[*map(str, x)][:1]", "[1, 2]", "['1']")
+    assert Version(edit.after, machine).load(written(edit, machine)).holds(edit.claim)
+    assert "a validator has changed Row.x" in caplog.text
+    read_by_name(edit)
+    assert "Row.x changes a stored value" in caplog.text
+
+
 @pytest.mark.parametrize(
     "name", ["removed in a union of lists", "removed under a constraint", "Decimal to float"]
 )

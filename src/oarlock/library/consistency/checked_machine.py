@@ -215,14 +215,18 @@ class CheckedMachine:
         if not self._opened:
             self.open()
         self.replay.check_meaning(commands)
-        if commands and self.files is not None:
-            self.files.note_date(commands, time.time(), self.age_of(commands[-1]))
+        self._note_date(commands)
         first = self.adapter.applied_index + 1
         if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.may_take_long:
             return run_steps(self._steps(commands, applied_index))
         results = self.adapter.apply(commands, applied_index)
         self._check(first, applied_index)
         return results
+
+    def _note_date(self, commands: Sequence[Command]) -> None:
+        # The first record also stores this code, which the next start then takes for verified.
+        if commands and self.files is not None and self.applied_index >= self.replay.last:
+            self.files.note_date(commands, time.time(), self.age_of(commands[-1]))
 
     def _steps(self, commands: Sequence[Command], applied_index: int) -> Steps:
         results: list[Any] = []
@@ -242,6 +246,8 @@ class CheckedMachine:
                     yield TakesLong(self._verify_beside)
                 else:
                     call()
+            if index == self.replay.last:
+                self._note_date(commands)
         return results
 
     async def _verify_beside(self, in_thread: InThread) -> list[Any]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from itertools import filterfalse
 from typing import Any, NamedTuple
 
 import msgspec
@@ -17,6 +18,7 @@ from msgspec import Raw
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.evolution.compatibility import Types, Untranslatable, is_listed
 from oarlock.machine.evolution.losses import ABSENT, DESTRUCTIVE, Cause, Loss, Versions
+from oarlock.machine.evolution.misfits import misread_numbers
 from oarlock.machine.evolution.placement import placed
 from oarlock.machine.evolution.places import Place, place_of
 from oarlock.machine.values.codec import Codec
@@ -96,6 +98,11 @@ def load_stored(
         with suppress(Incomplete, *DECODE_ERRORS):
             second = _attempt(codec, stored, codec.keep, is_harmless)
             return second._replace(kept=None if second.changed else first.changed[0])
+    if not keeps and any(each.cause is Cause.CHANGED for each in first.changed):
+        # The caller accepts such a change, but it may hide a worse one, as when the keys "1" and "01" merge.
+        again = _encoding_of(codec, first.value, memoryview(stored.encoded))
+        hidden = misread_numbers(codec.tree, decode_plain(stored.encoded), again)
+        return first._replace(changed=[*filterfalse(is_harmless, hidden), *first.changed])
     return first
 
 
@@ -136,7 +143,7 @@ def _examine(codec: Codec, stored: Stored, value: Any) -> Findings:
     if (again := _encoding_of(codec, value, encoded)) == encoded:
         return Findings(value, [], [], is_exact=not codec.is_extended)
     losses = _losses(codec, stored.encoded, again, value)
-    changed = [each for each in losses if each.cause in (*DESTRUCTIVE, Cause.REORDERED)]
+    changed = [each for each in losses if each.cause in (*DESTRUCTIVE, Cause.REORDERED, Cause.SHORTENED)]
     if trimmed := [each for each in losses if each.cause is Cause.TRIMMED]:
         numeric = {
             place for place in {each.place for each in trimmed} if _had_decimals(place, stored.written)

@@ -35,6 +35,7 @@ class Cause(enum.Enum):
     REINTERPRETED = "a number has become a time, or a padded text a number"
     TRIMMED = 'a text has become a number that is printed differently, as "3.10" is'
     REORDERED = "the items of a sequence have moved"
+    SHORTENED = "a conversion from another type has left fewer items, which may be its purpose"
     EXTENDED = "a container has further items"
 
 
@@ -59,7 +60,7 @@ class Loss(NamedTuple):
         if self.cause in (Cause.REINTERPRETED, Cause.TRIMMED):
             return (
                 f"a stored {type(self.stored).__name__} would get another meaning as {self.loaded.__name__}, "
-                'unless a validator with mode="before" converts it'
+                'unless a field validator with mode="before" converts it'
             )
         return ""
 
@@ -116,7 +117,9 @@ class LossSearch:
 
     def _changed(self, value: Versions, cause: Cause = Cause.CHANGED) -> list[Loss]:
         if value.place.converter.has_run and self._is_converted(value, cause):
-            return []
+            if not _is_shorter(value.stored, value.again):
+                return []
+            cause = Cause.SHORTENED
         return [Loss(cause, value.place, value.stored, type(value.loaded))]
 
     def _is_converted(self, value: Versions, cause: Cause) -> bool:
@@ -290,6 +293,10 @@ def _is_equal(stored: Any, again: Any) -> bool:
         return bool(stored == again)
     except RecursionError:  # The search compares the values inside them.
         return False
+
+
+def _is_shorter(stored: Any, again: Any) -> bool:
+    return type(stored) in (list, dict) and type(again) is type(stored) and len(again) < len(stored)
 
 
 def _is_shuffled(stored: Any, again: Any) -> bool:

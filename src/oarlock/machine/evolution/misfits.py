@@ -1,16 +1,18 @@
 """Finds the stored values that do not fit the types of their fields, by following plain data along its type.
 
-This only serves to word a refusal, because decoding stops at the first such value.
+Decoding stops at the first such value, and `LossSearch` at a container whose items it cannot pair.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, NamedTuple
 
-from oarlock.machine.evolution.losses import ABSENT, DESTRUCTIVE, Versions, by_key
+from oarlock.machine.evolution.losses import ABSENT, DESTRUCTIVE, Loss, Versions, by_key
 from oarlock.machine.evolution.places import Converter, Place, place_of
 from oarlock.machine.evolution.renames import alternative_of, is_ambiguous, tagged_type
+from oarlock.machine.evolution.spelling import number_in
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.encoded import ObjectKey
 from oarlock.machine.values.pydantic_models import encode_value, is_serialized
@@ -37,14 +39,33 @@ def misfits_in(tree: Tree, plain: Any) -> Iterator[Misfit]:
             yield Misfit(place, inner, value, problem)
 
 
+def misread_numbers(tree: Tree, plain: Any, again: bytes) -> list[Loss]:
+    """Return the numbers, and the texts of numbers, that their types alone round or give another meaning.
+
+    Args:
+        again: The encoding of the loaded value, which shows whether a converter has let a rounding happen.
+    """
+    found = []
+    for place, inner, value in _values_in(tree, plain):
+        is_rounded = type(value) is int and float(value) != value and encode_value(float(value)) in again
+        if is_rounded or (place.converter is Converter.NONE and number_in(value) is not None):
+            with suppress(Exception):  # What is rejected is not misread.
+                found += [each for each in _losses_by_type(place, inner, value) if each.problem]
+    return found
+
+
 def _problem(place: Place, tree: Tree, value: Any) -> str:
     try:
-        loaded = Reader(verbatim=True, model=place.model).read(tree, encode_value(value))
+        return next((each.problem for each in _losses_by_type(place, tree, value)), "")
     except Exception as error:  # A validator can raise anything.
         errors = getattr(error, "errors", None)  # Pydantic's own text would name a type of ours.
         return str(errors()[0]["msg"] if errors else error)[:200]
+
+
+def _losses_by_type(place: Place, tree: Tree, value: Any) -> list[Loss]:
+    loaded = Reader(verbatim=True, model=place.model).read(tree, encode_value(value))
     losses = losses_in(Versions(place, value, ABSENT, loaded)) if type(value) in ATOMS else []
-    return next((each.problem for each in losses if each.cause in DESTRUCTIVE), "")
+    return [each for each in losses if each.cause in DESTRUCTIVE]
 
 
 def _values_in(tree: Tree, plain: Any) -> Iterator[tuple[Place, Tree, Any]]:

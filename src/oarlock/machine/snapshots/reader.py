@@ -284,7 +284,7 @@ class StateReader:
         keeps = content is not None and content.overrules_validators
         found = load_stored(codec, stored, keeps=keeps, is_harmless=is_harmless)
         for loss in found.destroyed:
-            if keeps or loss.problem:
+            if loss.problem or (keeps and loss.cause is not Cause.SHORTENED):
                 raise refusal_of(loss)
         for loss in unretired(found.unknown, self._retired(content)):
             try:

@@ -261,7 +261,8 @@ class Reader:
             linked = [
                 key
                 for key, each in fields.items()
-                if each.stored != each.again and not has_own_converter(tree.cls, key)
+                if each.stored != each.again
+                and (not has_own_converter(tree.cls, key) or _differs(each, additions=True))
             ]
         for key in dict.fromkeys([*keys, *linked]):
             with suppress(*_UNREADABLE):
