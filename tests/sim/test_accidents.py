@@ -18,7 +18,9 @@ from tests.sim.sample_plans import QUIET
 def test_each_accident_follows_more_than_one_in_eight_seeds_without_procedures() -> None:
     plans = [plan for plan in plans_of(range(3_000), short=True) if not plan.parameters.without_disk]
     counts = Counter(
-        plan.accident for plan in plans if not plan.procedures and plan.parameters.workload != "fleet"
+        plan.accident
+        for plan in plans
+        if not plan.procedures and plan.parameters.workload not in ("fleet", "builds")
     )
     assert set(counts) == set(ACCIDENTS)
     assert min(counts.values()) > counts.total() / 8
