@@ -55,7 +55,7 @@ replica_command.sections = {
     "Start a cluster": ("serve", "init", "tie-breaker"),
     "See what is going on": ("status", "dashboard", "list", "jobs", "locks"),
     "Read and change the data": ("get", "set", "call", "delete", "retry", "unlock", "limit"),
-    "Change and maintain the members": ("add", "remove", "renew", "upgrade"),
+    "Change and maintain the members": ("add", "remove", "renew", "upgrade", "accept-build"),
     "Back up and restore": ("backup", "restore", "snapshot"),
 }
 

@@ -37,6 +37,7 @@ _NAMES_BY_MODULE = {
     "oarlock.node.suspect_data": "SuspectDataError",
     "oarlock.rpc.grpc.status": "RpcError",
     "oarlock.rpc.http2.errors": "Http2ConnectionError Http2Error Http2StreamError",
+    "oarlock.runtime.applier": "StandsBy",
     "oarlock.sim.campaigns.failure": "FailureFileError",
     "oarlock.sim.engine.world": "Livelock",
     "oarlock.sim.figures.election": "NoLeader",
