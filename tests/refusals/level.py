@@ -89,12 +89,15 @@ async def stays_level(provoke: Provoke, members: Iterable[Runtime], allowed: int
 @contextmanager
 def _without_collector() -> Iterator[None]:
     gc.collect()
+    # Holding the exceptions of earlier tests keeps them from becoming garbage during this one.
+    earlier = [each for each in gc.get_objects() if _was_raised(each)]
     gc.disable()
     tracemalloc.start()
     try:
         yield
     finally:
         tracemalloc.stop()
+        earlier.clear()
         gc.enable()
 
 
