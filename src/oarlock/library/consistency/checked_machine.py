@@ -172,7 +172,7 @@ class CheckedMachine:
             self._warn_of_edits(code, f"differs from that on {member}")
 
     def _warn_of_edits(self, other: Code, how: str) -> None:
-        edited = self.code.changed(other, [name for name in self.code.commands if name in other.commands])
+        edited = self.code.edited(other)
         if not (edited and self.warns_of_edits):
             return
         self.warns_of_edits = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dis
 import platform
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
@@ -18,7 +18,9 @@ from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.evolution.compatibility import Types
 from oarlock.machine.snapshots.contents import describe, file_of, is_known_library, package_of
+from oarlock.machine.snapshots.reach import default_factories
 from oarlock.machine.values.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
+from oarlock.machine.values.records import Record, Style, style_of
 
 _CONSTANT_VALUES_MAX = 10_000
 
@@ -37,6 +39,8 @@ class Code(msgspec.Struct, frozen=True):
     parameters: dict[str, Types]
     keeps_anchors: bool = False
     """False for Oarlock 0.3, in which a cache lost its reference to the state when a snapshot was loaded."""
+    logic: dict[str, int] = {}
+    """Like `commands`, but independent of how records are declared. Empty before Oarlock 0.7."""
 
     def changed(self, earlier: Code, names: Iterable[str]) -> list[str]:
         """Return those commands that are known to have changed without a declared version."""
@@ -44,17 +48,17 @@ class Code(msgspec.Struct, frozen=True):
             return []  # another Python has other bytecode
         return [name for name in names if self.commands.get(name) != earlier.commands.get(name)]
 
+    def edited(self, other: Code) -> list[str]:
+        """Return the common commands that have changed in more than the declaration of a record."""
+        changed = self.changed(other, [name for name in self.commands if name in other.commands])
+        return [name for name in changed if self.logic[name] != other.logic.get(name)]
+
 
 def identify(adapter: MachineAdapter) -> Code:
     """Describe the code of a state machine that is still in its initial state."""
     served, reach = adapter.backend.machine, _Reach(adapter)
     machines = [served, *adapter.parts]
-    commands = {
-        name: reach.checksum(each.method.__func__, each.method.__self__)  # type: ignore[attr-defined]
-        for name, each in adapter.commands.by_name.items()
-    }
-    if served is not adapter.machine:
-        commands["apply"] = reach.checksum(served.apply, None)
+    commands = _command_checksums(adapter, reach)
     others = [type(each).__init__ for each in machines] + [each for _, each in adapter.commands.upgrades]
     python = f"{platform.python_implementation()} {'.'.join(platform.python_version_tuple()[:2])}"
     if engine := adapter.backend.engine:  # Like another Python, it gives every command another checksum.
@@ -73,7 +77,20 @@ def identify(adapter: MachineAdapter) -> Code:
     has_file = hasattr(sys.modules.get(type(served).__module__), "__file__")
     named = crc32(f"{sources} {type(served).__qualname__} {adapter.schema_checksum}".encode())
     identity = named if has_file else total
-    return Code(python, total, identity, adapter.code_version, commands, parameters, keeps_anchors=True)
+    logic = _command_checksums(adapter, _LogicReach(adapter))
+    return Code(
+        python, total, identity, adapter.code_version, commands, parameters, keeps_anchors=True, logic=logic
+    )
+
+
+def _command_checksums(adapter: MachineAdapter, reach: _Reach) -> dict[str, int]:
+    commands = {
+        name: reach.checksum(each.method.__func__, each.method.__self__)  # type: ignore[attr-defined]
+        for name, each in adapter.commands.by_name.items()
+    }
+    if (served := adapter.backend.machine) is not adapter.machine:
+        commands["apply"] = reach.checksum(served.apply, None)
+    return commands
 
 
 def _settings(adapter: MachineAdapter) -> list[tuple[str, int]]:
@@ -116,7 +133,7 @@ class _Reach:
     ) -> Iterator[tuple[str, Any]]:
         """Yield the data that some functions may use, by name. Add descriptions of the code to `texts`."""
         names, seen = {"__post_init__", "model_post_init"}, dict[int, Any]()
-        scopes: list[Any] = [vars(base) for each in self._classes for base in self._bases(each)]
+        scopes: list[Any] = [self._scope(base) for each in self._classes for base in self._bases(each)]
         scopes.append({name: each for name, each in attributes(machine).items() if _is_leaf(each)})
         looked_up = set[tuple[int, str]]()
         while left:
@@ -140,6 +157,14 @@ class _Reach:
     def _bases(self, cls: type) -> list[type]:
         return [base for base in cls.__mro__ if self.is_own(base.__module__)]
 
+    def _scope(self, cls: type) -> Mapping[str, Any]:
+        return vars(cls)
+
+    def _constructors(self, cls: type) -> Iterator[Any]:
+        """Yield the code that runs when a class is called."""
+        if not hasattr(cls, "__dataclass_fields__"):  # whose `__init__` changes with every new field
+            yield self._scope(cls).get("__init__", object)
+
     def _follow(self, value: Any, texts: set[str], names: set[str], scopes: list[Any]) -> Iterator[Any]:
         module = str(value.__name__ if isinstance(value, ModuleType) else value.__module__)
         if not self.is_own(module):
@@ -150,9 +175,8 @@ class _Reach:
         elif isinstance(value, ModuleType):
             scopes.append(vars(value))
         elif isinstance(value, type):
-            scopes += map(vars, self._bases(value))
-            if not hasattr(value, "__dataclass_fields__"):  # whose `__init__` changes with every new field
-                yield "", vars(value).get("__init__", object)
+            scopes += map(self._scope, self._bases(value))
+            yield from (("", each) for each in self._constructors(value))
         else:
             text, used = self._instructions(code := value.__code__)
             texts.add(text)
@@ -177,6 +201,47 @@ class _Reach:
                 )
             self._read[code] = str(crc32(ascii(steps).encode())), names
         return self._read[code]
+
+
+class _LogicReach(_Reach):
+    """Sees all kinds of records alike: without generated methods, and with defaults as class attributes."""
+
+    def __init__(self, adapter: MachineAdapter) -> None:
+        super().__init__(adapter)
+        self._scopes: dict[type, Mapping[str, Any]] = {}
+
+    def _scope(self, cls: type) -> Mapping[str, Any]:
+        if cls not in self._scopes:
+            scope = {name: each for name, each in vars(cls).items() if not _is_generated(each)}
+            with suppress(Exception):  # The annotations of a class that is never stored need not be valid.
+                scope.update(_field_defaults(cls))
+            if "__attrs_post_init__" in scope:
+                scope["__post_init__"] = scope["__attrs_post_init__"]
+            self._scopes[cls] = scope
+        return self._scopes[cls]
+
+    def _constructors(self, cls: type) -> Iterator[Any]:
+        yield from super()._constructors(cls)
+        yield from (factory for _, factory in default_factories(cls))
+        for field in vars(cls).get("__attrs_attrs__", ()):
+            yield from filter(None, [field.converter, field.validator])
+
+
+def _is_generated(value: Any) -> bool:
+    """Whether a value is a method that `dataclass` or attrs has written, outside any file and class body."""
+    if type(value) is not FunctionType:
+        return False
+    return value.__code__.co_filename.startswith("<") and value.__code__.co_qualname.startswith("__")
+
+
+def _field_defaults(cls: Any) -> dict[str, Any]:
+    if (style := style_of(cls)) is None:
+        return {}
+    if style is Style.MODEL:
+        optional = {name: each for name, each in cls.model_fields.items() if not each.is_required()}
+        return {name: each.default for name, each in optional.items() if each.default_factory is None}
+    fields = Record(cls, style).fields
+    return {each.name: each.default for each in fields if each.default is not msgspec.NODEFAULT}
 
 
 def _is_leaf(value: Any) -> bool:
