@@ -324,7 +324,10 @@ class LocalAccess(MemberAccess):
 
     async def snapshot(self, backup: Path | None, timeout: float) -> int:
         runtime = self.running()
-        await self.frontend.reads.barrier(min(timeout, self._assembly.limits.request_timeout))
+        seconds = min(timeout, self._assembly.limits.request_timeout)
+        if (router := self.frontend.reads.router) is not None:
+            await router.wait_for_first_build(running_loop().time() + seconds)
+        await self.frontend.reads.barrier(seconds)
         self.frontend.reads.check_readable()
         if not self._components.machine.gate.has_own_state:
             raise with_code(Busy("this member stands by: ask one with the build in force"), "other_build")

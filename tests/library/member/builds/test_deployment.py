@@ -106,6 +106,12 @@ async def shops(tmp_path: Path) -> AsyncIterator[Shops]:
         await until(lambda: member_in(tmp_path / "a") is None)
 
 
+async def test_a_snapshot_of_a_new_cluster_waits_for_the_first_build(shops: Shops) -> None:
+    await shops.start("abc", Shop, waits=False)
+    await asyncio.gather(*(each.snapshot() for each in shops.values()))
+    assert {each.status().machine.build.in_force for each in shops.values()} == {"Shop"}
+
+
 async def test_a_canary_serves_with_the_logic_of_the_build_in_force(shops: Shops) -> None:
     canary = await shops.with_canary()
     changes, commands = canary.changes(), canary.commands()
