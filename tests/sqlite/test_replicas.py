@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import pytest
 
 import oarlock
 from oarlock.cli.replica.past import MemberPast
+from oarlock.library.member import safeguards
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, until, until_started
 from tests.settings import seed_or
@@ -248,3 +250,33 @@ async def test_a_member_works_until_the_process_exits_and_leaves_no_files(
 def test_a_bank_survives_kills_full_disks_and_a_migration(tmp_path: Path) -> None:
     program = [sys.executable, "-m", "tests.sqlite.bank_under_faults", tmp_path, str(seed_or(1)), "1"]
     subprocess.run(["unshare", "--mount", "--map-root-user", *program], cwd=ROOT, check=True, timeout=300)
+
+
+class CountingBank(Bank):
+    @oarlock.command
+    def count(self) -> int:
+        return self.last_id()
+
+
+async def test_two_members_with_new_code_recover_from_a_crash_without_the_third(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader may write no snapshot until its replay has ended, for which it needs the lagging member."""
+    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    policy = oarlock.SnapshotPolicy(trailing_entries=2)
+    a, b, c = await cluster.start_three(Bank, snapshots=policy)
+    await a.submit(Bank.transfer, "ann", "bob", 1)
+    await b.query(Bank.last_id)
+    await close_without_snapshot(b)
+    for _ in range(20):
+        await a.submit(Bank.transfer, "ann", "bob", 1)
+    # This copy has the last command and its checksum, but its log does not say that it is committed.
+    crashed = shutil.copytree(tmp_path / "a", tmp_path / "crashed")
+    await asyncio.gather(close_without_snapshot(a), close_without_snapshot(c))
+    shutil.copytree(tmp_path / "a/checksums", crashed / "checksums", dirs_exist_ok=True)
+
+    members = await asyncio.gather(
+        cluster.start(CountingBank, "a", "abc", snapshots=policy, data_dir=crashed),
+        cluster.start(CountingBank, "b", "abc", snapshots=policy),
+    )
+    assert [await each.query(Bank.last_id) for each in members] == [21, 21]

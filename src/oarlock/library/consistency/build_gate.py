@@ -27,6 +27,7 @@ class BuildGate:
 
     Args:
         own: This member's build, or "".
+        may_refuse_replay: Returns whether the member's state comes from a replay that may yet be refused.
 
     Attributes:
         awaits: The tenure of the entry before which the member has last stood by.
@@ -36,8 +37,9 @@ class BuildGate:
         on_change: Called when the tenure changes, a snapshot is installed, or the member begins to stand by.
     """
 
-    def __init__(self, adapter: MachineAdapter, own: str) -> None:
+    def __init__(self, adapter: MachineAdapter, own: str, may_refuse_replay: Callable[[], bool]) -> None:
         self._adapter = adapter
+        self._may_refuse_replay = may_refuse_replay
         self.own = own
         self.custody = rules.Custody()
         self.awaits = self.latest = Tenure()
@@ -57,10 +59,11 @@ class BuildGate:
 
     @property
     def may_snapshot(self) -> bool:
+        """Whether the member may write a snapshot. If not, it keeps the entries that a follower may need."""
         # A member that loaded a snapshot from before the first build could not tell that its cluster is new,
         # and would not let commands wait for that build.
         is_too_early = bool(self.own) and not self.tenure.number and self._adapter.is_unused
-        return self.has_own_state and not is_too_early
+        return self.has_own_state and not is_too_early and not self._may_refuse_replay()
 
     @property
     def has_own_state(self) -> bool:

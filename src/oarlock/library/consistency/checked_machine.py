@@ -85,7 +85,7 @@ class CheckedMachine:
         build: str | None = None,
     ) -> None:
         self.adapter = adapter
-        self.gate = BuildGate(adapter, build or "")
+        self.gate = BuildGate(adapter, build or "", self._may_refuse_replay)
         if build is not None:
             adapter.may_execute = self.gate.may_execute
         self.files: ChecksumFiles | None = None
@@ -282,17 +282,20 @@ class CheckedMachine:
             raise OarlockError(f"this member applies nothing: {error}")
         if not self.gate.has_own_state:
             raise OarlockError("another build is in force, whose snapshots this member fetches instead")
-        if not self.gate.may_snapshot:
-            raise OarlockError("the cluster has not logged its first build yet")
         if self._is_suspect() or self._is_verifying:
             raise CaptureFailed("this member's state is being verified")
-        # A leader that has dropped applied entries may need to send a snapshot before it can commit the rest.
-        will_be_accepted = self.replay.is_unchanged and not self.adapter.has_skipped_validators
-        if self.applied_index < self.replay.last and (
-            self.adapter.backend.is_derived or not will_be_accepted
-        ):
+        if self._may_refuse_replay():
             # The snapshot would replace the log, from which the previous code can still rebuild the state.
             raise OarlockError(f"the replay is only verified at index {self.replay.last}")
+        if not self.gate.may_snapshot:
+            raise OarlockError("the cluster has not logged its first build yet")
+
+    def _may_refuse_replay(self) -> bool:
+        if self.applied_index >= self.replay.last:
+            return False
+        # A leader may need to send an empty member a snapshot before it can commit the rest of its replay.
+        will_be_accepted = self.replay.is_unchanged and not self.adapter.has_skipped_validators
+        return self.adapter.backend.is_derived or not will_be_accepted
 
     def _chunks(self, capture: Capture) -> Iterator[bytes]:
         with self._noting_failure():
