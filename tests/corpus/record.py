@@ -19,15 +19,12 @@ from typing import Any
 import msgspec
 
 import oarlock
+from oarlock.library.named.client.values import Values
 from oarlock.machine import encode_close, encode_in_session, encode_keep_alive, encode_open
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, LOCKS, encode_enable
 from oarlock.machine.declare import level_of
+from oarlock.machine.levels import LEVEL
 from tests.corpus.replay import DIRECTORY, SUFFIX, Member, Step, save
-
-try:
-    from oarlock.library.named.client.values import Values
-except ImportError:  # 0.4
-    from oarlock.library.named.values import Values
 
 encode = msgspec.msgpack.encode
 MIB = 1 << 20
@@ -505,12 +502,12 @@ def at_level(level: int) -> Recorder:
     return r
 
 
-def switch() -> Recorder:
-    """Fill every kind of structure at level 2, and continue with them at level 3."""
-    r = Recorder(2)
+def switch(level: int) -> Recorder:
+    """Fill every kind of structure at the level before `level`, and continue with them at `level`."""
+    r = Recorder(level - 1)
     everything(r)
     at_random(r, 4, 100)
-    r.log(r.encode("set_add", "s", "before"), encode_enable(3), r.encode("counter_add", "c", C))
+    r.log(r.encode("set_add", "s", "before"), encode_enable(level), r.encode("counter_add", "c", C))
     r.structures()
     look_at_queue(r, "q")
     r.queue_take("q", 5.0, None, "worker")
@@ -521,9 +518,9 @@ def switch() -> Recorder:
     return r
 
 
-def large() -> Recorder:
+def large(level: int) -> Recorder:
     """Reach the limits that need much data or many entries. Each part cleans up, to keep snapshots small."""
-    r = Recorder(3)
+    r = Recorder(level)
     item = value(1)
     for count in (1000, 1001):
         r.queue_add_all("q", [item] * count, [None] * count)
@@ -563,7 +560,11 @@ def large() -> Recorder:
 def main() -> None:
     directory = DIRECTORY / ".".join(oarlock.__version__.split(".")[:2])
     directory.mkdir()  # This fails rather than overwrite a release.
-    logs = {"level-2": at_level(2), "level-3": at_level(3), "switch-2-3": switch(), "large": large()}
+    logs = {
+        f"level-{LEVEL}": at_level(LEVEL),
+        f"switch-{LEVEL - 1}-{LEVEL}": switch(LEVEL),
+        "large": large(LEVEL),
+    }
     for name, recorder in logs.items():
         save(directory / f"{name}{SUFFIX}", recorder.steps)
         print(f"{directory / name}{SUFFIX}: {len(recorder.steps)} steps, recorded with {oarlock.__file__}")
