@@ -344,6 +344,25 @@ async def test_a_replaced_member_that_meets_its_former_volume_rejoins(fleet, tmp
     assert await fleet["c"].query(Counter.read) == 7
 
 
+async def test_a_former_volume_whose_successor_was_evicted_names_the_way_back(
+    fleet, tmp_path, heals_soon, caplog
+):
+    await fleet.start("abc")
+    await fleet["c"].submit(Counter.add, 7)
+    await fleet.stop("c")
+    fleet.places = {"c": "x"}
+    await fleet.start("c", data_dir=tmp_path / "successor")
+    await fleet.until_healthy()
+    await fleet.start("d")
+    await fleet.stop("c")
+    await fleet.until_recorded()
+    fleet.places = {}
+    async with asyncio.timeout(PATIENCE), fleet.make("c"):
+        await until(lambda: "start it with an empty data directory" in caplog.text)
+    await fleet.start("c", data_dir=tmp_path / "empty")
+    assert await fleet["c"].query(Counter.read) == 7
+
+
 async def test_empty_members_join_one_that_was_restored(fleet, tmp_path, caplog):
     fleet.listed = "d"
     await fleet.start("d", bootstrap_expect=1)

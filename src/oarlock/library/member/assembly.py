@@ -289,6 +289,8 @@ class _Embedded(Application):
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
         self._check_identity(runtime)
         warn_about_cluster(self._assembly.origin, runtime, is_new=self._is_new)
+        if self._assembly.origin.bootstrap_expect and self._assembly.data_dir is not None:
+            runtime.removed.add_done_callback(self._explain_removal)
         runtime.explain_timeout = partial(secret_mismatch, runtime)
         loop = asyncio.get_running_loop()
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
@@ -298,6 +300,16 @@ class _Embedded(Application):
             parts.callback(runtime.spawn(_keep_trimmed(self._machine.archive)).cancel)
         if self._assembly.tie_breaker:
             parts.callback(runtime.spawn(pass_leadership_on(runtime)).cancel)
+
+    def _explain_removal(self, removed: asyncio.Future[str]) -> None:
+        # Once a member's successor has been evicted, the cluster cannot tell these two causes apart.
+        if not removed.cancelled():
+            _log.warning(
+                "%s: this data cannot rejoin the cluster, because its member was removed, or was replaced "
+                "while it ran on another volume. To add the member again, start it with an empty data "
+                "directory",
+                self._assembly.data_dir,
+            )
 
     def _check_identity(self, runtime: Runtime) -> None:
         """Raise `DataDirError` if the data directory belongs to another member."""
