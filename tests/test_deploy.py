@@ -82,6 +82,16 @@ def test_the_shop_gets_its_variables_and_a_name_that_lists_all_members() -> None
     assert (service["spec"]["clusterIP"], service["spec"]["publishNotReadyAddresses"]) == ("None", True)
 
 
+def test_the_pods_of_the_shop_avoid_each_other_and_can_be_probed() -> None:
+    _, pods, _ = yaml.safe_load_all((DEPLOY / "shop/kubernetes.yaml").read_text())
+    pod = pods["spec"]["template"]
+    [[rule]] = pod["spec"]["affinity"]["podAntiAffinity"].values()
+    assert rule["podAffinityTerm"]["labelSelector"]["matchLabels"] == pod["metadata"]["labels"]
+    [container] = pod["spec"]["containers"]
+    assert container["livenessProbe"]["httpGet"] == {"path": "/livez", "port": 7201}
+    assert {"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}} in container["env"]
+
+
 def test_the_pods_in_kubernetes_form_a_cluster() -> None:
     documents = list(yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text()))
     [members] = [each for each in documents if each["kind"] == "StatefulSet"]
