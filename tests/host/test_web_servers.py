@@ -81,7 +81,7 @@ async def waiting_to_found(command, directory):
             *command, cwd=directory, env=environment, stderr=output, start_new_session=True
         )
         try:
-            await until(lambda: "waiting for 2 more" in log.read_text())
+            await until(lambda: "2 more of 3 members; this member is at http" in log.read_text())
             yield process, log
         finally:
             with contextlib.suppress(ProcessLookupError):
