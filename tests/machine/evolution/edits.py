@@ -15,7 +15,7 @@ from datetime import *
 from decimal import Decimal
 from typing import *
 from typing_extensions import TypedDict
-from pydantic import AfterValidator, BaseModel, Field, HttpUrl, RootModel
+from pydantic import AfterValidator, BaseModel, Field, HttpUrl, RootModel, SecretStr
 from pydantic import field_serializer, field_validator, model_serializer, model_validator
 from oarlock import batteries
 RETIRED = {}
@@ -114,6 +114,26 @@ def converted(before: str, after: str, expression: str, value: str, loaded: str)
     return retyped(model, before, after, value, loaded, validator(expression, "before"))
 
 
+def converted_by_model(before: str, after: str, expression: str, value: str, loaded: str = "") -> Edit:
+    convert = f"lambda fields: fields | {{'x': (lambda x: {expression})(fields['x'])}}"
+    return retyped(model, before, after, value, loaded, f"_all = model_validator(mode='before')({convert})")
+
+
+def to_enum(missing: str, text: str) -> Edit:
+    """Return the edit from a text to an enum whose `_missing_` returns an expression."""
+    colour = record(
+        "class Colour(enum.Enum)", "RED = 'red'", f"_missing_ = classmethod(lambda cls, x: {missing})"
+    )
+    return Edit(data("x: str"), colour + data("x: Colour"), f"Row({text!r})", "row.x is Colour.RED")
+
+
+def filling(kind: Any, body: str, filled: str) -> Edit:
+    """Return the edit that adds the field `y`, and a hook that runs after the fields are set."""
+    hook = "model_post_init(self, _)" if kind is model else "__post_init__(self)"
+    after = kind("x: str", "y: str = ''", f"def {hook}: {body}")
+    return Edit(kind("x: str"), after, "Row(x='A@B')", f"(row.x, row.y) == ('A@B', {filled!r})")
+
+
 def unchanged(source: str, row: str) -> Edit:
     return Edit(source, source, row, f"row == {row}")
 
@@ -139,8 +159,15 @@ LETTER = "Letter = enum.StrEnum('Letter', 'a')\n"
 MOVE = "def __post_init__(self): self.old += self.x[:-1]; del self.x[:-1]"
 MOVE_IN_MODEL = "def model_post_init(self, _): self.old.extend(self.x[:-1]); del self.x[:-1]"
 TO_CENTS = "_cents = model_validator(mode='before')(lambda x: {'unit': 'ct', 'x': x['x'] * 100})"
+DERIVE, SPLIT = "self.x = self.x.lower(); self.y = self.x[2:]", "self.x, _, self.y = self.x.partition('@')"
+SECONDS = "timedelta(seconds=x) if type(x) is int else x"
+EXCLUDED = "str = Field('', exclude=True)"
 
 KEPT = {
+    "lowered beside a derived field": filling(data, DERIVE, "b"),
+    "lowered beside a derived field of a model": filling(model, DERIVE, "b"),
+    "lowered beside its original": filling(data, "self.y = self.y or self.x; self.x = self.x.lower()", "A@B"),
+    "capped by a model": converted_by_model("list[int]", "list[int]", "x[:1]", "[1, 2]", "[1, 2]"),
     "items moved": Edit(
         *(data("x: list[int]", "old: list[int]", each) for each in ("", MOVE)),
         "Row([1, 2], [])",
@@ -200,6 +227,19 @@ KEPT = {
     ),
 }
 REFUSED = {
+    "text split": filling(data, SPLIT, ""),
+    "text split in a model": filling(model, SPLIT, ""),
+    "enum with a fallback": to_enum("cls.RED", "blue"),
+    "enum by prefix": to_enum("cls.RED if x.startswith('red') else None", "red: too hot"),
+    "capped set": converted("list[int]", "set[int]", "set(x[:2])", "[1, 1, 2]", ""),
+    "minutes beside an __init__": retyped(
+        model, "int", "timedelta", "2", "", "def __init__(self, **fields): super().__init__(**fields)"
+    ),
+    "minutes with an alias": retyped(model, "int", "timedelta = Field(alias='X')", "2", "", SEES_ALL),
+    "excluded": retyped(model, "str", EXCLUDED, "'a'"),
+    "excluded and required": retyped(model, "str", "str = Field(exclude=True)", "'a'"),
+    "secret beside a validator": converted("str", "SecretStr", "x", "'a'", ""),
+    "secrets beside a validator": retyped(model, "list[str]", "list[SecretStr]", "['a']", "", SEES_ALL),
     "items moved to a new field": retyped(
         data, "list[int]", "list[int]", "[1, 2]", "", "old: list[int] = field(default_factory=list)", MOVE
     ),
@@ -307,6 +347,27 @@ HARMLESS = {
     "converted cents": converted("int", "float", "x / 100 if type(x) is int else x", "250", "2.5"),
     "converted blank": converted("str", "int | None", "x or None", "''", "None"),
     "converted format": converted("str", "date", "x.replace('/', '-')", "'2027/01/02'", "date(2027, 1, 2)"),
+    "seconds converted by a model": converted_by_model("int", "timedelta", SECONDS, "2", "timedelta(0, 2)"),
+    "padded text converted by a model": converted_by_model("str", "int", "int(x)", "'007'", "7"),
+    "price converted by a model": converted_by_model("str", "float", "float(x)", "'3.10'", "3.1"),
+    "converted set": converted("list[int]", "set[int]", "set(x)", "[2, 1]", "{1, 2}"),
+    "enum that folds case": to_enum("cls.__members__.get(x.upper(), cls.RED)", "Red"),
+    "enum with an alias": to_enum("{'crimson': cls.RED}.get(x)", "crimson"),
+    "excluded at its default": retyped(model, "str", EXCLUDED, "''", "''"),
+    "excluded and computed": retyped(
+        model, "str", EXCLUDED, "'a'", "'a'", "def model_post_init(self, _): self.x = 'a'"
+    ),
+    "excluded and moved": Edit(
+        model("x: str"),
+        model(
+            f"x: {EXCLUDED}",
+            "y: str = ''",
+            "def model_post_init(self, _): self.x, self.y = '', self.y or self.x",
+        ),
+        "Row(x='a')",
+        "row.y == 'a'",
+    ),
+    "hidden from logs": retyped(model, "str", "str = Field(repr=False)", "'a'", "'a'"),
     "wrapped in a list": converted("str", "list[str]", WRAP, "'a'", "['a']"),
     "wrapped and retired": Edit(
         model("x: str"),

@@ -145,8 +145,15 @@ def test_a_container_does_not_hide_that_a_named_value_is_misread(name: str) -> N
         read_by_name(MISREAD[name])
 
 
-def test_a_conversion_that_drops_items_draws_a_warning(machine: str, caplog: Any) -> None:
-    edit = edits.converted("list[int]", "list[str]", "[*map(str, x)][:1]", "[1, 2]", "['1']")
+@pytest.mark.parametrize(
+    "edit",
+    [
+        edits.converted("list[int]", "list[str]", "[*map(str, x)][:1]", "[1, 2]", "['1']"),
+        edits.converted("list[int]", "set[int]", "set(x)", "[1, 1, 2]", "{1, 2}"),
+        edits.converted_by_model("list[int]", "set[int]", "set(x)", "[1, 1, 2]", "{1, 2}"),
+    ],
+)
+def test_a_conversion_that_drops_items_draws_a_warning(edit: Edit, machine: str, caplog: Any) -> None:
     assert Version(edit.after, machine).load(written(edit, machine)).holds(edit.claim)
     assert "a validator has changed Row.x" in caplog.text
     read_by_name(edit)

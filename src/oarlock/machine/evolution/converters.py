@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import Any
 
 _CONVERTERS = ("BeforeValidator", "WrapValidator", "PlainValidator", "PlainSerializer", "WrapSerializer")
@@ -51,6 +52,24 @@ def has_own_converter(cls: Any, name: str) -> bool:
     return any(name in each.info.fields and each.info.mode != "after" for each in found) or any(
         map(is_converter, metadata)
     )
+
+
+def needs_no_coercion(model: Any, stored: dict[str, Any], name: str) -> bool:
+    """Whether a model's validators give a stored field its type, and leave no conversion to Pydantic.
+
+    Pydantic converts nothing in strict mode, so it then rejects the fields that they have only passed on.
+    """
+    from pydantic import ValidationError  # It is installed, because it has made the model.
+
+    try:
+        given = deepcopy(stored["root"] if model.__pydantic_root_model__ else stored)
+        model.model_validate(given, strict=True, by_alias=False, by_name=True)
+    except ValidationError as error:
+        others = {(each,) for each in model.model_fields if each != name}
+        return all(each["loc"][:1] in others for each in error.errors())
+    except Exception:  # A validator can raise anything.
+        return False
+    return True
 
 
 def sees_all_fields(model: Any) -> bool:

@@ -33,6 +33,7 @@ from oarlock.machine.values.warnings import warn_once
 _encode = msgspec.msgpack.Encoder(
     enc_hook=lambda each: [*each] if type(each) is deque else fields_of(each)
 ).encode
+_CHANGES = (*DESTRUCTIVE, Cause.REORDERED, Cause.SHORTENED, Cause.WITHHELD)
 
 
 class Stored(NamedTuple):
@@ -115,10 +116,10 @@ def refusal_of(loss: Loss) -> Untranslatable:
     """Return the error for a stored value that cannot be kept."""
     where = f" of {loss.place}" if str(loss.place) else ""
     cause = loss.problem or "its type, a validator or `__post_init__` does not keep it"
-    return Untranslatable(
-        f"this code would change the stored value{where}: {cause}. Convert the stored values with the "
-        "previous class, before you make this edit"
-    )
+    remedy = "Convert the stored values with the previous class, before you make this edit"
+    if loss.cause is Cause.WITHHELD:
+        remedy = "To keep it out of logs, use its previous type with `Field(repr=False)`"
+    return Untranslatable(f"this code would change the stored value{where}: {cause}. {remedy}")
 
 
 def _attempt(
@@ -143,7 +144,7 @@ def _examine(codec: Codec, stored: Stored, value: Any) -> Findings:
     if (again := _encoding_of(codec, value, encoded)) == encoded:
         return Findings(value, [], [], is_exact=not codec.is_extended)
     losses = _losses(codec, stored.encoded, again, value)
-    changed = [each for each in losses if each.cause in (*DESTRUCTIVE, Cause.REORDERED, Cause.SHORTENED)]
+    changed = [each for each in losses if each.cause in _CHANGES]
     if trimmed := [each for each in losses if each.cause is Cause.TRIMMED]:
         numeric = {
             place for place in {each.place for each in trimmed} if _had_decimals(place, stored.written)

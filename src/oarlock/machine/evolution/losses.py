@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from oarlock.machine.evolution.places import Converter, Place
 from oarlock.machine.evolution.spelling import NUMBERS, TIMES, number_in, sketch, spells
 from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.pydantic_models import fields_of
+from oarlock.machine.values.pydantic_models import fields_of, from_fields
 from oarlock.machine.values.tags import SEQUENCES, TAG
 from oarlock.machine.values.type_tree import Kind, Tree
 
@@ -26,6 +26,8 @@ ABSENT: Any = object()
 """Stands for an encoding that a value does not have, or for an object that only a serializer knows."""
 _PADDED_NUMBER = re.compile(r"\+|-?0\d")
 """The start of a text such as a postal code or a telephone number, which a number would not keep."""
+_MASK = "**********"
+"""What Pydantic writes in place of a secret."""
 
 
 class Cause(enum.Enum):
@@ -37,6 +39,7 @@ class Cause(enum.Enum):
     REORDERED = "the items of a sequence have moved"
     SHORTENED = "a conversion from another type has left fewer items, which may be its purpose"
     EXTENDED = "a container has further items"
+    WITHHELD = "the value is loaded, but its model would not write it again"
 
 
 DESTRUCTIVE = (Cause.CHANGED, Cause.ROUNDED, Cause.REINTERPRETED)
@@ -60,8 +63,10 @@ class Loss(NamedTuple):
         if self.cause in (Cause.REINTERPRETED, Cause.TRIMMED):
             return (
                 f"a stored {type(self.stored).__name__} would get another meaning as {self.loaded.__name__}, "
-                'unless a field validator with mode="before" converts it'
+                'unless a validator with mode="before" converts it'
             )
+        if self.cause is Cause.WITHHELD:
+            return "Pydantic omits an excluded field and masks a secret, so no snapshot could keep it"
         return ""
 
 
@@ -131,6 +136,8 @@ class LossSearch:
             return True
         if cause is not Cause.CHANGED:  # The type alone may have done this, beside code for other fields.
             return place.converter is Converter.OWN or loaded not in bare
+        if isinstance(loaded, set | frozenset) and loaded in bare and _is_shorter(stored, again):
+            return place.converter is Converter.OWN  # Only duplicates are gone.
         if type(stored) in ATOMS and not any(spells(stored, each) for each in bare):
             return True
         may_stay = type(stored) in ATOMS and type(loaded) in ATOMS and type(stored) in map(type, bare)
@@ -140,6 +147,8 @@ class LossSearch:
 
     def _scalar(self, value: Versions) -> list[Loss]:
         place, stored, again, loaded = value
+        if hasattr(loaded, "get_secret_value") and again == _MASK:
+            return [Loss(Cause.WITHHELD, place, stored)]
         # Without its converter, a value may seem to be what it is not, like cents or an encrypted text.
         is_bypassed = place.converter is Converter.BYPASSED and again is not ABSENT
         if is_bypassed and (type(stored) is not type(again) or not spells(again, loaded)):
@@ -160,12 +169,24 @@ class LossSearch:
         own = _fields_in(record, loaded) if differing else {}
         for key in differing:
             inner = place.field(record, key)
-            if key in after or key in own:
-                found += yield Versions(inner, before[key], after.get(key, ABSENT), own.get(key, ABSENT))
+            is_excluded = key in own and key not in after and _is_excluded(record, key)
+            if is_excluded and not _comes_back(loaded, key):
+                found.append(Loss(Cause.WITHHELD, inner, before[key]))
+            elif is_excluded and _has_moved(key, before, after, loaded):
+                continue
+            elif key in after or key in own:
+                field = Versions(inner, before[key], after.get(key, ABSENT), own.get(key, ABSENT))
+                found += yield from self._field(field, before)
             elif key in record.fields:
                 found.append(Loss(Cause.CHANGED, inner, before[key]))
             elif not inner.converter.has_run or not _has_moved(key, before, after, loaded):
                 found.append(Loss(Cause.UNKNOWN, inner, before[key]))
+        return found
+
+    def _field(self, field: Versions, stored_record: dict[str, Any]) -> _Steps:
+        found = yield field
+        if found and (converted := field.place.converted_in(stored_record)) is not None:
+            return (yield field._replace(place=converted))
         return found
 
     def _dictionary(self, value: Versions) -> _Steps:
@@ -278,6 +299,20 @@ def _pairs_by_plain_key(again: dict[Any, Any], loaded: Any) -> dict[Any, tuple[A
     if again.keys() == loaded.keys():  # The encoding of an `OrderedDict` may have another order.
         return dict(zip(loaded, loaded.items(), strict=True))
     return dict(zip(again, loaded.items(), strict=True))
+
+
+def _is_excluded(record: Tree, key: str) -> bool:
+    return record.is_model and key in record.fields and bool(record.cls.model_fields[key].exclude)
+
+
+def _comes_back(model: Any, key: str) -> bool:
+    """Whether a field that is not stored gets its value again, from its default or from the model's code."""
+    try:
+        restored = vars(from_fields(type(model), fields_of(model)))[key]
+    except Exception:  # A validator can raise anything. A start then builds the model without it.
+        field = type(model).model_fields[key]
+        restored = field.get_default(call_default_factory=True, validated_data=vars(model))
+    return _is_equal(restored, vars(model)[key])
 
 
 def _has_moved(key: str, before: dict[Any, Any], after: dict[Any, Any], loaded: Any) -> bool:

@@ -10,6 +10,7 @@ from oarlock.machine.evolution.converters import (
     has_converter,
     has_own_converter,
     is_converter,
+    needs_no_coercion,
 )
 from oarlock.machine.values.records import Style, style_of
 from oarlock.machine.values.type_tree import Kind, Tree, tree_of
@@ -101,6 +102,16 @@ class Place:
             place = Place(trees, self.record, self.key, self.model, self.converter)
             self._inner[kinds, position] = place
         return place
+
+    def converted_in(self, stored: dict[str, Any]) -> Place | None:
+        """Return this field with `Converter.OWN` if shared code converts it in a stored model, or None."""
+        if self.converter is not Converter.SHARED or self.record is None or not self.record.is_model:
+            return None
+        if any(each.is_model and each.cls.__pydantic_custom_init__ for each in self.record.records):
+            return None  # Strict mode does not get past such an `__init__`.
+        if not needs_no_coercion(self.record.cls, stored, self.key):
+            return None
+        return Place(self.trees, self.record, self.key, self.model, Converter.OWN)
 
     def bypassed(self) -> Place:
         """Return this place for a value that was read without the converters that apply here."""

@@ -48,7 +48,7 @@ def number_in(value: Any) -> Decimal | None:
 def spells(stored: Any, value: Any) -> bool:
     """Whether a stored scalar stands for exactly this loaded value."""
     if isinstance(value, enum.Enum):
-        value = value.value
+        return spells(stored, value.value) or _is_alias(stored, value)
     if type(stored) is datetime:  # It is stored in UTC.
         value = _parsed(value, datetime) if type(value) is str else value
         return isinstance(value, datetime) and bool(value.tzinfo) and value.astimezone(UTC) == stored
@@ -59,6 +59,27 @@ def spells(stored: Any, value: Any) -> bool:
     if (number := number_in(stored)) is not None and isinstance(value, (*NUMBERS, str)):
         return bool(stored == value or str(stored) == str(value) or number == number_in(value))
     return stored is value or (isinstance(value, Number) and bool(stored == value))
+
+
+def folded(value: Any) -> Any:
+    """Return a text without its case and its surrounding whitespace, and any other value as it is."""
+    return value.strip().casefold() if type(value) is str else value
+
+
+def _is_alias(stored: Any, member: enum.Enum) -> bool:
+    """Whether an enum's `_missing_` knows a text as a member, as opposed to falling back on that member."""
+
+    def yields_member(text: str) -> bool:
+        try:
+            return type(member)(text) is member
+        except Exception:  # `_missing_` can raise anything.
+            return False
+
+    if type(stored) is not str or not yields_member(stored):
+        return False
+    if folded(stored) in (folded(member.name), folded(member.value)):
+        return True
+    return not (yields_member(f"{stored}0") or yields_member(f"0{stored}"))
 
 
 def _is_text_of(stored: str | bytes, value: Any) -> bool:

@@ -31,6 +31,7 @@ from oarlock.machine.evolution.losses import (
 )
 from oarlock.machine.evolution.places import Place, place_of
 from oarlock.machine.evolution.renames import with_current_names
+from oarlock.machine.evolution.spelling import folded
 from oarlock.machine.values import pydantic_models
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.copying import deep_copy
@@ -182,7 +183,8 @@ class Reader:
     def _keep_record(self, tree: Tree, given: dict[str, Any], stored: dict[str, Any], path: str) -> Any:
         """Build a record. If its code takes something from a field, undo all that it has done to the fields.
 
-        Half of a migration could double an amount, or give it the wrong unit.
+        Half of a migration could double an amount, or give it the wrong unit. For the same reason, the code
+        may only fill a new field with what it derives from the others.
         """
         record, place = tree.record, place_of(tree)
         # The class's code gets a copy, because it may change a field in place.
@@ -194,7 +196,7 @@ class Reader:
         }
         if not any(_differs(each, additions=False) for each in fields.values()):
             return value
-        if record.has_filled_fields(value, given):
+        if record.has_filled_fields(value, given) and not _only_derives(tree, value, given, ()):
             raise Incomplete
         for name, inner in tree.fields.values():
             if name in given and (inner.records or _differs(fields[name], additions=True)):
@@ -254,9 +256,11 @@ class Reader:
         """Give the fields that validators have changed their stored values. Raises `Incomplete`."""
         fields = _fields_of_model(tree, plain, model, bypassed=rejection is not None)
         keys = [key for key, each in fields.items() if _differs(each, additions=not self._only_losses)]
+        if self._only_losses:
+            keys = [key for key in keys if not _is_converted(fields[key], plain)]
         linked = []
         if (keys or built) and self._only_losses and sees_all_fields(tree.cls):  # See `_keep_record`.
-            if _has_filled_fields(model, {*plain, *built}):
+            if _has_filled_fields(model, {*plain, *built}) and not _only_derives(tree, model, built, plain):
                 raise Incomplete
             linked = [
                 key
@@ -314,6 +318,12 @@ def _differs(field: Versions, *, additions: bool) -> bool:
     return any(each.cause in causes for each in losses_in(field))
 
 
+def _is_converted(field: Versions, stored_model: dict[str, Any]) -> bool:
+    """Whether a field only differs because a validator of the whole model converts it."""
+    place = field.place.converted_in(stored_model)
+    return place is not None and not _differs(field._replace(place=place), additions=False)
+
+
 def _is_instance(value: Any, tree: Tree) -> bool:
     """Whether a value and its items certainly have a type."""
     if tree.kind is Kind.CHOICE:
@@ -346,6 +356,29 @@ def _has_filled_fields(model: Any, stored: Collection[str]) -> bool:
             if name in model.__pydantic_fields_set__ or vars(model).get(name) != default:
                 return True
     return False
+
+
+def _only_derives(tree: Tree, value: Any, built: Collection[str], plain: Collection[str]) -> bool:
+    """Whether a record's code yields the same record again from what it has left in the stored fields.
+
+    Code that normalizes fields and derives others does. Code that moves data or changes its unit does not.
+
+    Args:
+        built, plain: The stored fields that the code gets as objects, and those that it gets as plain data.
+    """
+    try:
+        objects = deep_copy({name: getattr(value, name) for name in built})
+        if tree.is_model:
+            fields = by_key(tree, fields_of(value)) or {}
+            again = pydantic_models.validate(
+                tree.cls, {key: fields[key] for key in fields if key in plain}, objects
+            )
+        else:
+            again = tree.record.build(objects, verbatim=True, resets=False)
+        first, second = tree.record.read(value), tree.record.read(again)
+        return all(folded(each) == folded(second[key]) for key, each in first.items())
+    except Exception:  # A validator can raise anything.
+        return False
 
 
 losses_in = LossSearch(_read_bare).losses
