@@ -115,8 +115,8 @@ package: $(READY) ## Build the wheel, and test it with the newest and with the l
 	$(BIN)/python scripts/check_package.py
 
 bench: $(READY) ## Compare the library with PostgreSQL and hashicorp/raft, ready members with Redis, and the server with etcd.
-	$(BIN)/python benchmarks/against_postgres.py
-	$(BIN)/python benchmarks/library_calls.py --load dataclass --callers 1 100 1000
+	$(BIN)/python benchmarks/against_postgres.py --snapshots
+	$(BIN)/python benchmarks/library_calls.py --snapshots --load dataclass --callers 1 100 1000
 	$(BIN)/python benchmarks/against_redis.py
 	$(BIN)/python benchmarks/against_etcd.py
 

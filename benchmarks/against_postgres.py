@@ -2,9 +2,9 @@
 
 Both take an item from the stock and store an order, or read an order. PostgreSQL gets one prepared statement
 for each, through asyncpg. Oarlock keeps the shop in objects or in SQLite, and its callers are in the process
-of the leader or of a follower. Each round starts new clusters.
+of the leader or of a follower. Each load of concurrent orders gets a new cluster.
 
-    .venv/bin/python benchmarks/against_postgres.py
+    .venv/bin/python benchmarks/against_postgres.py --snapshots
     .venv/bin/python benchmarks/against_postgres.py --rounds 1 --seconds 1
 """
 
@@ -31,6 +31,7 @@ from uuid import UUID
 
 import asyncpg
 from harness import shop
+from harness.long_runs import run_through_snapshot
 from harness.meters import cpu_seconds
 from harness.report import machine, print_table, ratio_of_rounds, rounded, warn_if_unoptimized
 from harness.systems import in_turn
@@ -42,6 +43,8 @@ POSTGRES = "PostgreSQL"
 WARM_UP_SECONDS = 0.5
 SHORT_SECONDS = 1.5
 """Reads cause no snapshots, and a single caller causes few, so these loads are short."""
+LONG_LOADS = [name for name, load in shop.LOADS.items() if load.items and load.callers > 1]
+SHORT_LOADS = [name for name in shop.LOADS if name not in LONG_LOADS]
 SETTINGS = """
     synchronous_standby_names = 'ANY 1 (*)'
     unix_socket_directories = ''
@@ -56,6 +59,7 @@ PLACE = """
     with stored as (insert into orders values ($2, $3))
     update stock set count = count - 1 where item = $1 returning count
 """
+STANDBYS = "select count(*) from pg_stat_replication where sync_state = 'quorum'"
 
 RunLoad = Callable[[str, float], Awaitable[tuple[int, float]]]
 
@@ -127,8 +131,9 @@ async def start_postgres(programs: Path, stack: AsyncExitStack, directory: Path,
     url = f"postgres://shop:{password}@{HOST}:{ports[0]}/postgres"
     pool = await stack.enter_async_context(asyncpg.create_pool(url, min_size=size, max_size=size, reset=keep))
     await pool.execute(SCHEMA)
-    if await pool.fetchval("select count(*) from pg_stat_replication where sync_state = 'quorum'") != 2:
-        raise OarlockError("PostgreSQL does not have two synchronous standbys")
+    async with asyncio.timeout(TIMEOUT):
+        while await pool.fetchval(STANDBYS) != 2:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
 
     async def place(item: int, order: shop.Order) -> int:
         return await pool.fetchval(PLACE, item, order.id, order.model_dump_json())
@@ -157,31 +162,28 @@ def cpu_of_tree(pid: int) -> float:
 
 
 async def measure(
-    start: Callable[..., Awaitable[RunLoad]], parent: Path, seconds: float
+    start: Callable[..., Awaitable[RunLoad]], loads: list[str], options: argparse.Namespace
 ) -> dict[str, Result]:
     """Start a new cluster, and return its result for each load."""
     async with AsyncExitStack() as stack:
         directory = Path(
-            stack.enter_context(tempfile.TemporaryDirectory(prefix="oarlock-bench-", dir=parent))
+            stack.enter_context(tempfile.TemporaryDirectory(prefix="oarlock-bench-", dir=options.directory))
         )
         ports = stack.enter_context(closing(PortReservation()))
         run_load = await start(stack, directory, [ports.take() for _ in range(3)])
         await run_load("orders, 32 callers", WARM_UP_SECONDS)
         results = {}
-        for name, load in shop.LOADS.items():
-            before = cpu_of_tree(os.getpid())
-            calls, elapsed = await run_load(
-                name, seconds if load.items and load.callers > 1 else min(seconds, SHORT_SECONDS)
-            )
+        for name in loads:
+            run, before = partial(run_load, name), cpu_of_tree(os.getpid())
+            if name in SHORT_LOADS:
+                calls, elapsed = await run(min(options.seconds, SHORT_SECONDS))
+            elif options.snapshots:
+                calls, elapsed = await run_through_snapshot(run, options.seconds, directory)
+            else:
+                calls, elapsed = await run(options.seconds)
+            print(f"  {name}: {calls:,} calls in {elapsed:.1f} s", file=sys.stderr)
             results[name] = Result(calls / elapsed, (cpu_of_tree(os.getpid()) - before) / calls * 1e6)
-        if lacks_snapshot(directory):
-            print("warning: the run was too short for a snapshot", file=sys.stderr)
         return results
-
-
-def lacks_snapshot(directory: Path) -> bool:
-    """Return whether a directory has members of Oarlock, and none of them has written a snapshot."""
-    return any(directory.glob("*/IDENTITY")) and not any(directory.rglob("*.snap"))
 
 
 def find_postgres() -> Path | None:
@@ -196,7 +198,8 @@ def main() -> None:
     )
     add = parser.add_argument
     add("--rounds", type=int, default=3, help="number of rounds (default: 3)")
-    add("--seconds", type=float, default=12.0, help="duration of the concurrent orders (default: 12)")
+    add("--seconds", type=float, default=5.0, help="duration of the concurrent orders (default: 5)")
+    add("--snapshots", action="store_true", help="prolong them until each member has written a snapshot")
     add("--postgres", type=Path, default=find_postgres(), help="the directory with initdb and postgres")
     add("--directory", type=Path, default="/var/tmp", help="a directory on a disk (default: /var/tmp)")
     options = parser.parse_args()
@@ -215,10 +218,9 @@ def main() -> None:
     for number in range(options.rounds):
         for name in in_turn(list(systems), number):
             print(f"round {number + 1} of {options.rounds}: {name}", file=sys.stderr)
-            for load, result in asyncio.run(
-                measure(systems[name], options.directory, options.seconds)
-            ).items():
-                results[name, load].append(result)
+            for loads in (SHORT_LOADS, *([each] for each in LONG_LOADS)):
+                for load, result in asyncio.run(measure(systems[name], loads, options)).items():
+                    results[name, load].append(result)
 
     print(f"\n{machine()}; rounds: {options.rounds}; Oarlock's columns are ratios to {POSTGRES}")
     for heading, field, unit in (("rate", "rate", "/s"), ("CPU time per call", "cpu", "µs")):

@@ -23,11 +23,13 @@ from asyncio.subprocess import PIPE, Process
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
 from harness import peers
+from harness.long_runs import run_through_snapshot
 from harness.meters import cpu_seconds
 from harness.report import machine, print_table, ratio_of_rounds, rounded, warn_if_unoptimized
 from harness.systems import checkout, executable, in_checkout, in_turn
@@ -51,7 +53,9 @@ Rounds = dict[tuple[str, int], list[Result]]
 """The result of each round, by program and number of callers."""
 
 
-async def measure(program: Sequence[str], loads: Sequence[int], seconds: float) -> dict[int, Result]:
+async def measure(
+    program: Sequence[str], loads: Sequence[int], seconds: float, snapshots: bool
+) -> dict[int, Result]:
     """Start a new cluster, and return its result for each number of callers in `loads`."""
     async with AsyncExitStack() as stack:
         directory = stack.enter_context(
@@ -70,20 +74,26 @@ async def measure(program: Sequence[str], loads: Sequence[int], seconds: float) 
             raise OarlockError("the leader changed while the cluster was starting")
         results = {}
         for callers in loads:
-            await _load(members, leaders[0], callers, WARM_UP_SECONDS)
-            results[callers] = await _load(members, leaders[0], callers, seconds)
+            run = partial(_load, leaders[0], callers)
+            await run(WARM_UP_SECONDS)
+            started = sum(cpu_seconds(member.pid) for member in members)
+            # A single caller would take minutes to cause a snapshot.
+            if snapshots and callers > 1:
+                calls, elapsed = await run_through_snapshot(run, seconds, Path(directory))
+            else:
+                calls, elapsed = await run(seconds)
+            used = sum(cpu_seconds(member.pid) for member in members) - started
+            results[callers] = Result(calls / elapsed, used / calls * 1e6)
         return results
 
 
-async def _load(members: Sequence[Process], leader: Process, callers: int, seconds: float) -> Result:
+async def _load(leader: Process, callers: int, seconds: float) -> tuple[int, float]:
     assert leader.stdin
-    started = sum(cpu_seconds(member.pid) for member in members)
     leader.stdin.write(f"{callers} {seconds}\n".encode())
     calls, growth, elapsed = map(float, (await _read(leader, seconds + TIMEOUT)).split())
-    used = sum(cpu_seconds(member.pid) for member in members) - started
     if not calls or calls != growth:
         raise OarlockError(f"{calls:,.0f} calls succeeded, and the counter grew by {growth:,.0f}")
-    return Result(calls / elapsed, used / calls * 1e6)
+    return int(calls), elapsed
 
 
 async def _read(member: Process, timeout: float) -> str:
@@ -106,14 +116,14 @@ async def _kill(members: Sequence[Process]) -> None:
 
 
 async def compare(
-    programs: dict[str, tuple[str, ...]], loads: Sequence[int], seconds: float, rounds: int
+    programs: dict[str, tuple[str, ...]], loads: Sequence[int], seconds: float, rounds: int, snapshots: bool
 ) -> Rounds:
     """Measure the programs in turn."""
     results = defaultdict(list)
     for number in range(rounds):
         print(f"round {number + 1} of {rounds}", file=sys.stderr)
         for name in in_turn(list(programs), number):
-            for callers, result in (await measure(programs[name], loads, seconds)).items():
+            for callers, result in (await measure(programs[name], loads, seconds, snapshots)).items():
                 print(f"  {name}, {callers:,}: {result.rate:,.0f} /s, {result.cpu:,.1f} µs", file=sys.stderr)
                 results[name, callers].append(result)
     return results
@@ -157,6 +167,11 @@ def main() -> None:
     )
     add("--callers", type=int, nargs="+", default=[1, 100, 1000, 10_000], help="numbers of callers")
     add("--seconds", type=float, default=2.0, help="duration of each load (default: 2)")
+    add(
+        "--snapshots",
+        action="store_true",
+        help="prolong concurrent loads until each member has a new snapshot",
+    )
     add("--rounds", type=int, default=3, help="number of rounds (default: 3)")
     add("--checkout", type=checkout, action="append", default=[], help="also measure this checkout")
     add(
@@ -190,7 +205,9 @@ def main() -> None:
     if options.pysyncobj:
         programs["PySyncObj"] = (*MEMBER, "pysyncobj")
     programs = {name: (*command, options.load) for name, command in programs.items()}
-    results = asyncio.run(compare(programs, options.callers, options.seconds, options.rounds))
+    results = asyncio.run(
+        compare(programs, options.callers, options.seconds, options.rounds, options.snapshots)
+    )
     print(f"\n{machine()}; load: {options.load}; rounds: {options.rounds}")
     show(results, list(programs), ours, options.callers)
 
