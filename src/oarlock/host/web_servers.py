@@ -12,12 +12,10 @@ import os
 import signal
 import sys
 import threading
-import traceback
 from collections.abc import Awaitable
 from typing import Any
 
 from oarlock.errors import Stopped
-from oarlock.host.concurrency.termination import ending_on_sigterm
 
 _POLL_SECONDS = 0.5
 
@@ -29,31 +27,16 @@ def _server_of(package: str) -> Any:
     return server if package in packages else None
 
 
-def _calling_worker() -> Any:
-    """Return the worker of gunicorn that runs this thread, or None. No handler reveals an ASGI worker."""
-    for frame, _ in traceback.walk_stack(sys._getframe()):
-        if frame.f_globals.get("__name__") == "gunicorn.workers.base":
-            return frame.f_locals.get("self")
-    return None
-
-
 def _is_worker_stopping() -> bool:
-    return not getattr(_server_of("gunicorn") or _calling_worker(), "alive", True)
+    return not getattr(_server_of("gunicorn"), "alive", True)
 
 
 def _is_server_stopping() -> bool:
-    if not getattr(_server_of("uvicorn"), "should_exit", False):
-        return _is_worker_stopping()
-    # Under gunicorn, only the worker's own thread can abort a start without failing the boot.
+    # Under gunicorn, uvicorn reports an aborted start as a failed boot, which would end all workers.
     is_in_worker = os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn")
-    return not is_in_worker or _calling_worker() is not None
-
-
-def _is_worker_booting() -> bool:
-    """Return whether the running loop belongs to a worker of gunicorn, and has no requests to finish."""
-    worker = _calling_worker()
-    is_serving = getattr(_server_of("uvicorn"), "started", False) or getattr(worker, "servers", None)
-    return worker is not None and not is_serving
+    return _is_worker_stopping() or (
+        getattr(_server_of("uvicorn"), "should_exit", False) and not is_in_worker
+    )
 
 
 def exit_if_worker_stops() -> None:
@@ -82,15 +65,10 @@ async def unless_server_stops(starting: Awaitable[None]) -> None:
 
     timer = loop.call_later(_POLL_SECONDS, check)
     try:
-        with ending_on_sigterm():
-            async with deadline:
-                await starting
+        async with deadline:
+            await starting
     except TimeoutError:
         if deadline.expired():
-            if _is_worker_booting():
-                # The server catches every exception of a lifespan, and a failed boot would end all workers.
-                loop.call_soon(sys.exit, 0)
-                await loop.create_future()  # The exit cancels this task, so the program still cleans up.
             raise Stopped("the web server was told to stop while this member was starting") from None
         raise
     finally:

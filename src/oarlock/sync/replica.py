@@ -11,14 +11,13 @@ import asyncio
 import os
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from oarlock.errors import RequestError, Stopped
 from oarlock.host.concurrency.background import hold
-from oarlock.host.concurrency.termination import ending_on_sigterm
 from oarlock.host.concurrency.threads import Messenger, messenger
 from oarlock.host.web_servers import exit_if_worker_stops
 from oarlock.library.member.monitoring import check_health, make_collector
@@ -143,8 +142,7 @@ class Replica(ClusterHandle[M]):
     def start(self) -> None:
         """Recover the stored state and participate in the cluster. `with` calls `start` and `close`."""
         try:
-            with ending_on_sigterm() if self._replica._heals else nullcontext():
-                wait(partial(self._start, messenger()), INSTEAD)
+            wait(partial(self._start, messenger()), INSTEAD)
         except Stopped:
             exit_if_worker_stops()
             raise

@@ -11,7 +11,7 @@ import signal
 import sys
 import traceback
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from itertools import pairwise
 
 _ENDING = [
@@ -41,14 +41,6 @@ def postponing_sigterm() -> Iterator[None]:
             _depth -= 1
             if not _depth and signal.getsignal(signal.SIGTERM) is _on_sigterm:
                 signal.signal(signal.SIGTERM, signal.SIG_DFL)
-
-
-def ending_on_sigterm() -> AbstractContextManager[None]:
-    """Give SIGTERM its default action during the block, even in the first process of a container.
-
-    The kernel discards a signal for which that process has no handler, so nothing else can notice it.
-    """
-    return postponing_sigterm() if os.getpid() == 1 else nullcontext()
 
 
 def begin_work(work: object) -> bool:
