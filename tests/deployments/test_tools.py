@@ -45,7 +45,9 @@ def test_a_backup_begins_a_new_cluster(tmp_path: Path) -> None:
         for name in "ab":
             oarlock.restore(first, new.directory / name, name=name, initial_cluster=peers)
         listed = ",".join(map("=".join, peers.items()))
-        cli("replica", "restore", first, new.directory / "c", "--name", "c", "--initial-cluster", listed)
+        restore = "replica", "restore", first, "--name", "c", "--initial-cluster"
+        assert "Restore the others" in cli(*restore, listed, new.directory / "c")
+        assert "Do not restore them" in cli(*restore, f"c={peers['c']}", tmp_path / "alone")
         with pytest.raises(oarlock.UsageError, match="not empty"):
             oarlock.restore(second, new.directory / "a", name="a", initial_cluster=peers)
         new.start("abc", banks.NewCommand2)

@@ -761,7 +761,8 @@ def skip_advice(command: Command) -> str:
     """Return advice on how to skip a log entry that crashes every member."""
     return (
         "If it does so on every member, correct the command, or add "
-        f'skip=["{mark_of(command.index, command.data)}"] to the class statement on all members.'
+        f'skip=["{mark_of(command.index, command.data)}"] to the class statement on all members. '
+        "Skipping discards the command, so never skip one that has finished on any member."
     )
 
 

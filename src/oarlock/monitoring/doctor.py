@@ -448,6 +448,9 @@ def _builds(view: _ClusterView) -> Iterator[Finding]:
     build = max(builds, key=lambda each: len(each.members))
     if all(each.outage for each in builds):
         yield critical("no member executes commands", build.outage)
+    elif build.in_force and build.in_force not in build.members.values():
+        advice = "check again in a few seconds: unless the cluster switches, that build has to run once more"
+        yield warning(f"no running member has the build {build.in_force!r}, which is in force", advice)
     elif others := [name for name, each in build.members.items() if build.in_force not in ("", each)]:
         text = f"the build {build.in_force!r} is in force, and these members stand by: {', '.join(others)}"
         yield info(text, "complete the deployment, or roll it back")

@@ -213,7 +213,7 @@ class OwnEntry:
         return True
 
     def _warn_of_move(self) -> None:
-        dialed = "the members that it finds through join. Only add_self or bootstrap_expect finds them"
+        dialed = "the members that it finds through join, provided that it has add_self or bootstrap_expect"
         if any(peer.id and peer.name for peer in self._peers):  # Only initial members have both.
             dialed = (
                 "the addresses in initial_cluster, so every member's initial_cluster has to list all members"

@@ -265,6 +265,7 @@ def _restore(
     """Create DATA_DIR for one member of a new cluster, from the backup FILE."""
     from oarlock.library.backups import read_backup
     from oarlock.library.config_files import MemberFile, data_path, read_file
+    from oarlock.library.identity import initial_members
     from oarlock.library.restore import restore
     from oarlock.ready.revocations import check_hosts
 
@@ -278,7 +279,14 @@ def _restore(
         raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
     token = "oarlock" if token is None else token
     index = restore(file, data_dir, name=name, initial_cluster=initial_cluster, token=token)
-    click.echo(f"{data_dir} has the state up to index {index}. Restore the others, then start them all.")
+    if len(initial_members(initial_cluster, token)) > 1:
+        advice = "Restore the others, then start them all."
+    else:
+        advice = (
+            "Start this member, and let any others join it with empty directories. "
+            "Do not restore them: each would become a cluster of its own."
+        )
+    click.echo(f"{data_dir} has the state up to index {index}. {advice}")
 
 
 @replica_command.command(

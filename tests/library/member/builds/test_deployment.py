@@ -9,6 +9,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 import oarlock
@@ -18,6 +19,7 @@ from oarlock.library.member.admin_requests import send_request
 from oarlock.library.member.builds import deployment
 from oarlock.machine.levels import INITIAL_LEVEL
 from oarlock.monitoring.doctor import diagnose
+from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, until
 from tests.shared_member import member_in
@@ -238,6 +240,9 @@ async def test_errors_health_and_doctor_name_the_build_that_has_to_run_once_more
     stuck, advice = shops["a"], "the build 'Shop' has to run once more"
     await until(lambda: advice in stuck.health().reason and stuck.status().machine.build.outage)
     assert advice in str(diagnose({"a": stuck.status()})[0])
+    early = msgspec.to_builtins(stuck.status())
+    early["machine"]["build"]["outage"] = ""  # A member reports the outage only after a few seconds.
+    assert "no running member has the build 'Shop'" in str(diagnose({"a": msgspec.convert(early, Status)}))
     for call in (stuck.within(0.1).submit(Shop.sell, 2), stuck.within(0.1).query(Shop.sold)):
         with pytest.raises(oarlock.RequestTimeout, match=f"nothing was done.*{advice}"):
             await call
