@@ -125,6 +125,25 @@ def test_the_last_rowid_does_not_depend_on_earlier_commands(member: Member) -> N
         assert each.submit(Script.insert, f"{BOB} on conflict do update set name = 'rob'") == 0
 
 
+@pytest.mark.parametrize(
+    "last",
+    ["select 1", ANN, "drop table notes", f"update parents set id = {2**63 - 1} - id", "delete from parents"],
+)
+def test_a_command_sees_no_counters_of_its_predecessor(member: Member, last: str) -> None:
+    batch = [[ANN, BOB, last], ["select last_insert_rowid(), changes()"]]
+    assert member.apply(*(member.encode(Script.run, each) for each in batch))[1] == [[0, 1]]
+
+
+def test_a_caught_type_error_keeps_the_rows_that_plain_sqlite_keeps(member: Member, tmp_path: Any) -> None:
+    create = "create table t (a integer) strict"
+    statements = ["insert into t values (1), ('text')", "select a from t"]
+    expected = run_plainly(tmp_path / "plain.db", [create, *statements], catches=True)
+    member.run(create)
+    assert member.restarted().run(*statements, catches=True) == expected
+    batch = [member.encode(Script.run, each, True) for each in ([ANN], statements)]
+    assert member.apply(*batch) == [[], expected]
+
+
 @pytest.mark.parametrize("sql", [ANN, "drop table notes", "begin", "pragma query_only = off", "vacuum"])
 def test_a_query_cannot_write(member: Member, sql: str) -> None:
     with pytest.raises(UsageError):

@@ -115,6 +115,7 @@ class Connection:
         self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
         self._rules = Rules()
         self.raw = connect(path)
+        self._own_cursor = self.raw.cursor()
         self.raw.set_authorizer(self._rules.authorize)
         self.run(f"pragma cache_size = -{_CACHE_KIB}")
         for category, limit in _LIMITS.items():
@@ -130,7 +131,7 @@ class Connection:
         try:
             # The authorizer does not see cached statements. The comment keeps the application's own COMMIT
             # from finding this one in the cache.
-            return self.raw.execute(f"{sql} -- oarlock").fetchall()
+            return self._own_cursor.execute(f"{sql} -- oarlock").fetchall()
         except (sqlite3.Error, MemoryError) as error:
             self._examine(error)
             raise
@@ -145,7 +146,7 @@ class Connection:
             if at_once:
                 return Cursor(self._fetch_all(cursor), cursor.description)
             self._cursors.add(cursor)
-            return Cursor(iter(lambda: self._call(cursor.fetchone), None), cursor.description)
+            return Cursor(iter(lambda: self._fetch(cursor.fetchone), None), cursor.description)
         # An unfinished write would prevent the savepoint of a nested command.
         rows = self._fetch_all(cursor) if statement.has_returning else ()
         count = self.run("select changes()")[0][0] if statement.verb == "with" else cursor.rowcount
@@ -153,26 +154,32 @@ class Connection:
 
     def _fetch_all(self, cursor: sqlite3.Cursor) -> list[Any]:
         with closing(cursor):  # After an error, its traceback would keep the statement running.
-            return self._call(cursor.fetchall)
+            return self._fetch(cursor.fetchall)
 
     def _start(self, statement: Statement, parameters: Any) -> sqlite3.Cursor:
-        if statement.needs_own_transactions and not self.is_migrating:
-            raise UsageError("only `schema` and upgrades can define anything with DEFERRED or ROLLBACK")
         if statement.has_named_parameters and not isinstance(parameters, dict):  # Only Python 3.14 checks it.
             raise UsageError("give named parameters as a dict, or write ? for each of them")
-        if statement.verb == "drop":
-            self.close_cursors()  # Otherwise, it would matter whether an unfinished one has been collected.
-        self.may_have_new_schema |= statement.changes_schema
+        if statement.changes_schema:
+            self._prepare_for_new_schema(statement)
+        self.check()
+        self._rules.error = None
         try:
-            cursor = self._call(self.raw.execute, statement.sql, parameters)
-        except sqlite3.IntegrityError as error:
-            if statement.rolls_back and error.sqlite_errorcode in _CONFLICTS:
-                self._note_rollback(error)
+            cursor = self.raw.execute(statement.sql, parameters)
+        except (sqlite3.Error, MemoryError) as error:
+            self._note_rollback(error, on_conflict=statement.rolls_back)
+            self._examine(error)
             raise
         if (cursor.lastrowid or 0) >= ROWID_LIMIT:
             self.doom = ROWID_TOO_HIGH
             self.check()
         return cursor
+
+    def _prepare_for_new_schema(self, statement: Statement) -> None:
+        if statement.needs_own_transactions and not self.is_migrating:
+            raise UsageError("only `schema` and upgrades can define anything with DEFERRED or ROLLBACK")
+        if statement.verb == "drop":
+            self.close_cursors()  # Otherwise, it would matter whether an unfinished one has been collected.
+        self.may_have_new_schema = True
 
     def executemany(self, sql: str, rows: Iterable[Any]) -> Cursor:
         return Cursor((), None, sum(max(self.execute(sql, row).rowcount, 0) for row in rows))
@@ -184,22 +191,24 @@ class Connection:
         if self.doom:
             raise UsageError(self.doom)
 
-    def _call(self, function: Callable[..., T], *arguments: Any) -> T:
+    def _fetch(self, fetch: Callable[[], T]) -> T:
         self.check()
         self._rules.error = None
         try:
-            return function(*arguments)
+            return fetch()
         except (sqlite3.Error, MemoryError) as error:
-            if self._writes and not self.raw.in_transaction:
-                self._note_rollback(error)
+            self._note_rollback(error)
             self._examine(error)
             raise
 
-    def _note_rollback(self, error: Exception) -> None:
-        self.doom = (
-            f"an error has rolled the whole command back ({error}): to continue after this error, use ABORT "
-            "instead of ROLLBACK"
-        )
+    def _note_rollback(self, error: Exception, *, on_conflict: bool = False) -> None:
+        """Doom the command if an error has ended the transaction, or if OR ROLLBACK would have."""
+        is_conflict = getattr(error, "sqlite_errorcode", None) in _CONFLICTS
+        if (on_conflict and is_conflict) or (self._writes and not self.raw.in_transaction):
+            self.doom = (
+                f"an error has rolled the whole command back ({error}): to continue after this error, use "
+                "ABORT instead of ROLLBACK"
+            )
 
     def _examine(self, error: Exception) -> None:
         """Raise another exception if an error is a refusal, or is local to this member."""

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.sqlite.schema import find_tokens
@@ -18,7 +19,8 @@ _TEXT_WITH_BOOLEAN_DEFAULT = re.compile(
 """SQLite 3.40 reads such a default as a number, and stores it as text, which corrupts an index on it."""
 
 
-class Statement(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Statement:
     """What the words of a statement say about it."""
 
     sql: str
@@ -51,12 +53,19 @@ def examine(sql: str) -> Statement:
     return Statement(sql, rolls_back, changes_schema, needs_own, "returning" in words, has_names, words[0])
 
 
-def plain_parameters(parameters: Any) -> list[Any] | dict[str, Any]:
+def plain_parameters(parameters: Any) -> Sequence[Any] | dict[str, Any]:
     """Return parameters that `sqlite3` certainly binds, and as they are.
 
     If it cannot bind a value, it may raise the error of an earlier statement, depending on its cache. And its
     adapters depend on what the process has imported.
     """
+    if type(parameters) is tuple:  # The usual parameters need no conversion.
+        for value in parameters:
+            kind = type(value)
+            if not ((kind is int and -(2**63) <= value < 2**63) or (kind is str and value.isascii())):
+                break
+        else:
+            return parameters
     if isinstance(parameters, (tuple, list, Sequence)):
         return [*map(_plain, parameters)]
     if isinstance(parameters, Mapping):

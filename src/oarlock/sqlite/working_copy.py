@@ -35,9 +35,12 @@ T = TypeVar("T")
 
 PREFIX = "oarlock-sqlite-"
 """How the name of each directory with a disposable database begins."""
-_CHECKPOINT_PAGES = 1000
-_WAL_BYTES = 16 << 20
+_CHECKPOINT_PAGES = 8000
+"""A checkpoint copies each changed page only once, so rare checkpoints do less work."""
+_WAL_BYTES = 40 << 20
 """What SQLite's WAL file shrinks to after a large transaction."""
+_RESET = f"replace into {PRIVATE}.oarlock_reset values ({{}})"
+"""Sets last_insert_rowid() and changes(), which a restarted member would not remember."""
 
 
 class WorkingCopy:
@@ -62,8 +65,8 @@ class WorkingCopy:
         self._writing, self._reading = threading.Lock(), threading.RLock()
         self._writing_thread: int | None = None
         self._reading_thread: int | None = None
-        self._is_batch = self._may_share = False
-        self._rowid_check = ""
+        self._is_batch = self._may_share = self._is_reset = False
+        self._epilogue = ""
         with ExitStack() as opened:
             self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), "state.db")
             opened.callback(shutil.rmtree, self.path.parent, ignore_errors=True)
@@ -76,6 +79,7 @@ class WorkingCopy:
             writer.run(f"pragma journal_size_limit = {_WAL_BYTES}")
             writer.run("pragma foreign_keys = on")
             writer.run(f"attach ':memory:' as {PRIVATE}")
+            writer.run(f"pragma {PRIVATE}.page_size = 512")  # Each savepoint copies this page.
             writer.run(f"create table {PRIVATE}.oarlock_reset (id integer primary key)")
             self._reader = Connection(self.path, writes=False)
             opened.callback(self._reader.close)
@@ -157,23 +161,28 @@ class WorkingCopy:
         """Call a command. An exception undoes it, and no other command."""
         if self.is_writing:
             return self._in_savepoint("nested", method, arguments)
+        writer = self._writer
         with self._writing:
-            self._allow_checkpoints(not self.holds)
-            self._prepare_for_command()
-            if self._is_batch and self._may_share:
-                return self._in_shared_transaction(method, arguments)
-            return self._in_transaction(method, arguments)
+            if writer.may_have_new_schema or not (self._is_batch and writer.raw.in_transaction):
+                self._prepare_for_transaction(allows_checkpoints=not self.holds)
+                if not (self._is_batch and self._may_share):
+                    return self._in_transaction(method, arguments)
+                writer.run("begin")
+            return self._in_shared_transaction(method, arguments)
 
-    def _prepare_for_command(self) -> None:
+    def _prepare_for_transaction(self, *, allows_checkpoints: bool) -> None:
         writer = self._writer
         writer.doom = ""
         writer.check()
+        if allows_checkpoints != self._has_checkpoints:
+            writer.run(f"pragma wal_autocheckpoint = {_CHECKPOINT_PAGES if allows_checkpoints else 0}")
+            self._has_checkpoints = allows_checkpoints
         if writer.may_have_new_schema:
             if writer.raw.in_transaction:
                 writer.run("commit")
             definitions = writer.run("select sql from sqlite_schema where sql not null")
             self._may_share = not any(examine(sql).needs_own_transactions for (sql,) in definitions)
-            self._rowid_check = self._rowid_query()
+            self._epilogue = self._build_epilogue()
             writer.may_have_new_schema = False
 
     def _in_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
@@ -189,10 +198,9 @@ class WorkingCopy:
 
     def _in_shared_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self._writer
-        if not writer.raw.in_transaction:
-            writer.run("begin")
+        writer.doom = ""
         try:
-            return self._in_savepoint("command", lambda: self._run_command(method, arguments), ())
+            return self._in_savepoint("command", self._run_command, (method, arguments))
         except BaseException as error:
             if not writer.raw.in_transaction:  # SQLite has undone the earlier commands, too.
                 writer.failure = writer.failure or disk_failure(self.path, error)
@@ -200,8 +208,9 @@ class WorkingCopy:
 
     def _run_command(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self._writer
-        # This resets last_insert_rowid() and changes(), which a restarted member would not remember.
-        writer.run(f"replace into {PRIVATE}.oarlock_reset values (0)")
+        if not self._is_reset:
+            writer.run(_RESET.format(0))
+        self._is_reset = False
         try:
             self._writing_thread = threading.get_ident()
             result = method(*arguments)
@@ -209,8 +218,11 @@ class WorkingCopy:
             self._writing_thread = None
             writer.close_cursors()
         writer.check()
-        if writer.run(self._rowid_query() if writer.may_have_new_schema else self._rowid_check):
-            raise UsageError(ROWID_TOO_HIGH)
+        try:
+            writer.run(self._build_epilogue() if writer.may_have_new_schema else self._epilogue)
+        except sqlite3.IntegrityError:
+            raise UsageError(ROWID_TOO_HIGH) from None
+        self._is_reset = True
         return result
 
     def _in_savepoint(self, name: str, method: Callable[..., T], arguments: Sequence[Any]) -> T:
@@ -227,20 +239,17 @@ class WorkingCopy:
             if writer.raw.in_transaction:
                 writer.run(f"release {name}")
 
-    def _rowid_query(self) -> str:
-        """Return a query that has a row if any table has reached `ROWID_LIMIT`."""
+    def _build_epilogue(self) -> str:
+        """Return the reset for the next command, which fails if any table has reached `ROWID_LIMIT`.
+
+        One statement does both, because starting a statement costs about as much as either.
+        """
         cases = ["when 0 then 0"]
         for name, _, rowid in tables_of(self._writer.run):
             if key := "seq" if name == "sqlite_sequence" else rowid:
-                cases.append(
-                    f"when exists (select 1 from {quoted(name)} where {key} >= {ROWID_LIMIT}) then 1"
-                )
-        return f"select 1 where case {' '.join(cases)} end"
-
-    def _allow_checkpoints(self, are_allowed: bool) -> None:
-        if are_allowed != self._has_checkpoints:
-            self._writer.run(f"pragma wal_autocheckpoint = {_CHECKPOINT_PAGES if are_allowed else 0}")
-            self._has_checkpoints = are_allowed
+                high_rows = f"select 1 from {quoted(name)} where {key} >= {ROWID_LIMIT}"
+                cases.append(f"when exists ({high_rows}) then 'not a rowid'")
+        return _RESET.format(f"case {' '.join(cases)} else 0 end")
 
     # ---- Migrations
 
@@ -265,8 +274,7 @@ class WorkingCopy:
         """
         writer = self._writer
         with self._writing:
-            self._allow_checkpoints(False)
-            self._prepare_for_command()
+            self._prepare_for_transaction(allows_checkpoints=False)
             writer.run("pragma foreign_keys = off")
             writer.is_migrating = True
             try:
