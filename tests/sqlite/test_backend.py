@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import gzip
+import os
 import shutil
 import sqlite3
 from contextlib import closing
@@ -237,6 +239,41 @@ def test_a_damaged_page_gets_into_no_snapshot_and_stops_the_member(tmp_path: Pat
         member.machine.balances()
     with pytest.raises(DiskFailure, match="malformed"):
         member.apply(encode_open(1000))
+
+
+def lose_a_write(monkeypatch: pytest.MonkeyPatch, data_dir: Path, name: str) -> None:
+    """Let fsync fail for one file, and only once, as Linux does."""
+
+    def fsync(fd: int) -> None:
+        if any(os.path.samestat(os.fstat(fd), each.stat()) for each in data_dir.glob(f"sqlite/*/{name}")):
+            monkeypatch.setattr(os, "fsync", original)
+            raise OSError(errno.EIO, "lost write")
+
+    original = os.fsync
+    monkeypatch.setattr(os, "fsync", fsync)
+
+
+@pytest.mark.parametrize("name", ["state.db", "state.db-wal", "state.db-shm"])
+def test_a_lost_write_gets_into_no_snapshot_and_stops_the_member(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    member = Member(Bank(), tmp_path)
+    lose_a_write(monkeypatch, tmp_path, name)
+    for capture in [member.adapter.capture(), member.adapter.capture()]:
+        with closing(capture), pytest.raises(CaptureFailed, match="lost write"):
+            list(capture.chunks())
+    with pytest.raises(DiskFailure, match="lost write"):
+        member.submit(Bank.transfer, "ann", "bob", 1)
+
+
+def test_a_lost_write_of_the_copy_fails_only_its_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = Member(Bank(), tmp_path)
+    lose_a_write(monkeypatch, tmp_path, "copy.db")
+    with pytest.raises(CaptureFailed, match="lost write"):
+        member.snapshot()
+    assert member.restarted().rows() == member.rows()
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ inside SQLite, without the GIL.
 
 from __future__ import annotations
 
+import os
 import shutil
 import sqlite3
 from collections.abc import Iterator
@@ -44,6 +45,7 @@ class DatabaseCapture:
         self._source, self._head = source, head
         self._is_closed = False
         with self._reporting(), ExitStack() as held:
+            held.enter_context(source.write_back)
             self._reader = reader = held.enter_context(closing(connect(source.path)))
             reader.execute("begin")
             [(pages,)] = reader.execute("pragma page_count")
@@ -54,13 +56,15 @@ class DatabaseCapture:
             self._held = Resources(held.pop_all())
 
     def chunks(self) -> Iterator[bytes]:
-        with self._copied() as path:
+        with self._source.write_back, self._copied() as path:
+            self._source.check_write_back()  # This follows the copying, to cover every page that it has read.
             _check_pages(path)
             yield self._head
-            with path.open("rb") as file:
+            with path.open("r+b") as file:
                 while chunk := file.read(_CHUNK_BYTES):
                     self._check_open()
                     yield chunk
+                os.fsync(file.fileno())  # The copy may have lost a write, too.
 
     def add_checksums(self, sums: StateSums) -> Iterator[None]:
         with self._copied() as path, closing(connect(path)) as copy:

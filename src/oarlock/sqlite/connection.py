@@ -58,7 +58,7 @@ _CACHE_KIB = 16 << 10
 
 
 def connect(path: Path) -> sqlite3.Connection:
-    """Open a database that is never synced, with the same settings on every build of SQLite."""
+    """Open a database that SQLite never syncs, with the same settings on every build of SQLite."""
     connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
     try:
         connection.executescript(f"""

@@ -30,6 +30,7 @@ from oarlock.sqlite.resources import Resources
 from oarlock.sqlite.rules import PRIVATE
 from oarlock.sqlite.schema import quoted, tables_of
 from oarlock.sqlite.statements import examine
+from oarlock.sqlite.write_back import WriteBack
 
 T = TypeVar("T")
 
@@ -70,7 +71,9 @@ class WorkingCopy:
         with ExitStack() as opened:
             self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), "state.db")
             opened.callback(shutil.rmtree, self.path.parent, ignore_errors=True)
+            self.write_back = opened.enter_context(WriteBack())
             with self.path.open("wb") as file:
+                self.write_back.watch(self.path)
                 file.writelines(chunks)
             self._writer = writer = Connection(self.path, writes=True)
             opened.callback(writer.close)
@@ -83,6 +86,9 @@ class WorkingCopy:
             writer.run(f"create table {PRIVATE}.oarlock_reset (id integer primary key)")
             self._reader = Connection(self.path, writes=False)
             opened.callback(self._reader.close)
+            writer.run("pragma schema_version")  # The first read creates the WAL's files.
+            self.write_back.watch(Path(f"{self.path}-wal"))
+            self.write_back.watch(Path(f"{self.path}-shm"))
             self._resources = Resources(opened.pop_all(), at_exit=not has_member)
 
     @property
@@ -108,6 +114,14 @@ class WorkingCopy:
             self._writer.raw.interrupt()
         with self._writing, self._reading:
             self._resources.release()
+
+    def check_write_back(self) -> None:
+        """Raise `OSError`, and stop the member, if the disk has lost a write. Blocks."""
+        try:
+            self.write_back.check()
+        except OSError as error:
+            self._writer.failure = self.failure or disk_failure(self.path, error)
+            raise
 
     # ---- Statements and queries
 
@@ -156,6 +170,8 @@ class WorkingCopy:
             self._is_batch = False
             if self.failure is None and self._writer.raw.in_transaction:
                 self._writer.run("commit")
+        if self.failure is not None:  # Another thread has found it, and the batch may lack its commit.
+            raise self.failure
 
     def transact(self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
         """Call a command. An exception undoes it, and no other command."""

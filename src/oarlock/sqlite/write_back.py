@@ -1,0 +1,52 @@
+"""`WriteBack`: notices that the operating system could not write a working copy to its disk.
+
+The kernel may then drop the changed pages, and later read their old content, which looks valid to SQLite.
+Only fsync reports this: once, and reliably only on a descriptor that was open at the time.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from io import FileIO
+from pathlib import Path
+from typing import Self
+
+
+class WriteBack:
+    """Keeps files open until its last `with` block ends, because a capture can outlive its working copy.
+
+    A block has to enclose its connections: closing any descriptor of a file drops SQLite's locks on it.
+    """
+
+    def __init__(self) -> None:
+        self._files: list[FileIO] = []
+        self._users: list[None] = []
+        """An item for each block. A counter would need a lock, which the garbage collector cannot take."""
+        self._syncing = threading.Lock()
+        self._error: OSError | None = None
+
+    def __enter__(self) -> Self:
+        self._users.append(None)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._users.pop()
+        if not self._users:
+            for file in self._files:
+                file.close()
+
+    def watch(self, path: Path) -> None:
+        self._files.append(FileIO(path, "r+"))
+
+    def check(self) -> None:
+        """Raise `OSError` if any write has been lost so far. Blocks."""
+        with self._syncing:
+            if self._error is not None:
+                raise self._error
+            try:
+                for file in self._files:
+                    os.fsync(file.fileno())
+            except OSError as error:
+                self._error = error
+                raise
