@@ -156,6 +156,7 @@ def migrated_family(*statements: str) -> Member:
 
     member = Member(Migrating())
     member.run("insert into parents values (1, 'ann')", "insert into children values (1, 1, 5)")
+    member.run("create unique index by_value on notes (value)", "create index by_age on children (age)")
     member.apply(encode_switch(2))
     return member
 
@@ -164,6 +165,7 @@ def test_an_upgrade_replaces_a_table_without_deleting_what_refers_to_it() -> Non
     member = migrated_family(
         "create table new (id integer primary key, name text not null)",
         "insert into new select * from parents",
+        "drop trigger noted",
         "drop table parents",
         "alter table new rename to parents",
     )
@@ -180,6 +182,31 @@ def test_a_replaced_table_issues_no_key_again(copy: str) -> None:
         "alter table new rename to children",
     )
     assert member.submit(Script.insert, "insert into children default values") == 2
+
+
+@pytest.mark.parametrize(
+    ("table", "lost", "drop", "create"),
+    [
+        (
+            "parents",
+            "trigger noted",
+            'DROP TRIGGER if exists main."Noted";',
+            "create trigger NOTED after delete on parents begin select 1; end",
+        ),
+        ("notes", "index by_value", "drop index [by_value]", "create unique index by_value on notes (id)"),
+    ],
+)
+def test_a_replaced_table_loses_no_rule_in_silence(table: str, lost: str, drop: str, create: str) -> None:
+    replace = [
+        "delete from children",
+        f"drop table {table}",
+        f"create table {table} (id integer primary key)",
+    ]
+    with pytest.raises(IncompatibleCode, match=f"{table} was replaced and has lost the {lost}"):
+        migrated_family(*replace)
+    migrated_family(drop, *replace)
+    migrated_family(*replace, create)
+    migrated_family("drop table children", f"drop table {table}")
 
 
 def test_an_upgrade_cannot_leave_a_reference_to_a_missing_table() -> None:

@@ -17,7 +17,7 @@ from weakref import WeakSet
 
 from oarlock.errors import DiskFailure, UsageError
 from oarlock.sqlite.rules import Rules
-from oarlock.sqlite.statements import Statement, examine, plain_parameters
+from oarlock.sqlite.statements import Statement, dropped_by, examine, plain_parameters
 
 T = TypeVar("T")
 
@@ -104,6 +104,7 @@ class Connection:
         doom: Why the running command fails whatever it catches, as after INSERT OR ROLLBACK; or "".
         is_migrating: Whether the statements are those of the schema or of an upgrade.
         may_have_new_schema: Is set by each CREATE, ALTER and DROP.
+        dropped: The kinds and names of what an upgrade has dropped explicitly, in lower case.
     """
 
     def __init__(self, path: Path, *, writes: bool) -> None:
@@ -112,6 +113,7 @@ class Connection:
         self.doom = ""
         self.is_migrating = False
         self.may_have_new_schema = True
+        self.dropped: set[tuple[str, str]] = set()
         self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
         self._rules = Rules()
         self.raw = connect(path)
@@ -179,6 +181,8 @@ class Connection:
             raise UsageError("only `schema` and upgrades can define anything with DEFERRED or ROLLBACK")
         if statement.verb == "drop":
             self.close_cursors()  # Otherwise, it would matter whether an unfinished one has been collected.
+            if self.is_migrating:
+                self.dropped.add(dropped_by(statement.sql))
         self.may_have_new_schema = True
 
     def executemany(self, sql: str, rows: Iterable[Any]) -> Cursor:

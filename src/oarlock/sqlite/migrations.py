@@ -14,6 +14,9 @@ from oarlock.sqlite.schema import find_tokens, quoted
 _MISSING_PARENTS = """
     select child.name, key."table" from sqlite_schema child, pragma_foreign_key_list(child.name) key
     where key."table" collate nocase not in (select name from sqlite_schema)"""
+_TRIGGERS_AND_UNIQUE_INDEXES = """
+    select type, name, tbl_name from sqlite_schema
+    where type = 'trigger' or sql like 'create unique index %' order by name"""
 _COMPUTED_INDEXES = """
     select distinct list.name
     from sqlite_schema owner, pragma_index_list(owner.name) list, pragma_index_info(list.name) part
@@ -23,7 +26,8 @@ _COMPUTED_INDEXES = """
 
 def run_upgrade(writer: Connection, upgrade: Callable[[], object]) -> None:
     """Run an upgrade in a transaction that has foreign keys off, and check them afterwards."""
-    counters = _counters(writer)
+    counters, attached = _counters(writer), writer.run(_TRIGGERS_AND_UNIQUE_INDEXES)
+    writer.dropped.clear()
     upgrade()
     writer.check()
     # A table that replaces another would continue after its highest row, and so reuse deleted keys.
@@ -42,6 +46,19 @@ def run_upgrade(writer: Connection, upgrade: Callable[[], object]) -> None:
             f"a row of {table} refers to a missing row of {parent} (ON DELETE and ON UPDATE do not run in an "
             "upgrade)"
         )
+    _check_still_attached(writer, attached)
+
+
+def _check_still_attached(writer: Connection, attached: list[tuple[str, str, str]]) -> None:
+    """Refuse a replaced table that lacks a trigger or a unique index, which DROP TABLE removes silently."""
+    present = {(kind, name.lower()) for kind, name in writer.run("select type, name from sqlite_schema")}
+    accounted_for = present | writer.dropped
+    for kind, name, table in attached:
+        if ("table", table.lower()) in present and (kind, name.lower()) not in accounted_for:
+            raise sqlite3.IntegrityError(
+                f"the table {table} was replaced and has lost the {kind} {name} (create it again, or remove "
+                f"it with DROP {kind.upper()} before you drop the table)"
+            )
 
 
 def _counters(writer: Connection) -> dict[str, int]:

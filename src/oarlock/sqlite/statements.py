@@ -53,6 +53,15 @@ def examine(sql: str) -> Statement:
     return Statement(sql, rolls_back, changes_schema, needs_own, "returning" in words, has_names, words[0])
 
 
+def dropped_by(sql: str) -> tuple[str, str]:
+    """Return the kind and the name of what a DROP statement removes, in lower case."""
+    words = [each[0].lower() for each in find_tokens(sql)]
+    kind, name = "".join(words[1:2]), words[-1]
+    if name[0] in "\"'`[":
+        name = name[1:-1].replace(2 * name[-1], name[-1])
+    return kind, name
+
+
 def plain_parameters(parameters: Any) -> Sequence[Any] | dict[str, Any]:
     """Return parameters that `sqlite3` certainly binds, and as they are.
 
