@@ -148,6 +148,7 @@ class SqliteMachine(StateMachine, Transactional):
                 (temporary := Path(directory, "copy.db")).touch(mode=0o600)
                 with closing(DatabaseCapture(self.__store.copy)) as capture:
                     capture.copy_to(temporary)
+                self.__store.copy.check_write_back()
                 with temporary.open("r+b") as file:
                     sync(file.fileno())
                 temporary.rename(path)
