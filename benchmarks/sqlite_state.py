@@ -3,8 +3,9 @@
     python benchmarks/sqlite_state.py --rows 1000000 --directory /var/tmp
 
 One member is filled in bulk, takes single orders, writes a snapshot without a fork, and restarts. With
-SQLite, it also computes checksums. Two more members then catch up under writes, and all three build an index.
-Each member is a process. The directory has to be on a disk, with 1 kB for each row.
+SQLite, it also computes checksums, and restarts again with a new version. Two more members then catch up
+under writes, and all three build an index. Each member is a process. The directory has to be on a disk,
+with 1 kB for each row.
 """
 
 from __future__ import annotations
@@ -219,7 +220,7 @@ class Member:
     """A member's process, which begins with the step `start`."""
 
     def __init__(self, stack: ExitStack, cls: Any, directory: Path, name: str, **options: Any) -> None:
-        self._arguments = stack, cls, directory, name
+        self._stack, self._directory, self._name = stack, directory, name
         self._options = options.copy()
         context = multiprocessing.get_context("spawn")
         self.pipe, theirs = context.Pipe()
@@ -239,9 +240,9 @@ class Member:
         self.pipe.send((step, arguments))
         self.report()
 
-    def restarted(self) -> Member:
+    def restarted(self, cls: Any) -> Member:
         self.kill()
-        member = Member(*self._arguments, **self._options)
+        member = Member(self._stack, cls, self._directory, self._name, **self._options)
         member.report()
         return member
 
@@ -263,17 +264,19 @@ def measure(stack: ExitStack, options: argparse.Namespace) -> None:
         return member
 
     objects = filled(Objects, "objects", min(options.rows, OBJECTS_MAX))
-    tables = filled(IndexedTables, "sqlite", options.rows)
+    tables = filled(Tables, "sqlite", options.rows)
     for member in [objects, tables] * ROUNDS:  # They take turns, so that both meet the same conditions.
         member.do("orders", options.orders // ROUNDS)
     if options.rows <= OBJECTS_MAX:
         objects.do("failure")
         objects.do("snapshot")
-        objects = objects.restarted()
+        objects = objects.restarted(Objects)
     objects.kill()
     for step in ("failure", "nothing", "snapshot", "checksums"):
         tables.do(step)
-    members = [tables.restarted()]
+    tables = tables.restarted(Tables)
+    # The new version comes only now: while an upgrade is pending, any class checks its calls more slowly.
+    members = [tables.restarted(IndexedTables)]
     for name in ("second", "third"):
         joining = {"join": urls["sqlite"], "peer_url": urls[name], "add_self": True}
         members.append(Member(stack, IndexedTables, directory, name, **joining))
