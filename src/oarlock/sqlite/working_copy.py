@@ -216,7 +216,7 @@ class WorkingCopy:
         writer = self._writer
         writer.doom = ""
         try:
-            return self._in_savepoint("command", self._run_command, (method, arguments))
+            return self._in_savepoint("command", lambda: self._run_command(method, arguments), ())
         except BaseException as error:
             if not writer.raw.in_transaction:  # SQLite has undone the earlier commands, too.
                 writer.failure = writer.failure or disk_failure(self.path, error)
