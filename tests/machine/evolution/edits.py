@@ -231,6 +231,9 @@ REFUSED = {
     "text split in a model": filling(model, SPLIT, ""),
     "enum with a fallback": to_enum("cls.RED", "blue"),
     "enum by prefix": to_enum("cls.RED if x.startswith('red') else None", "red: too hot"),
+    "padded text that is only stripped": converted("str", "int", "str(x).strip()", "'007'", ""),
+    "padded text that is not blank": converted("str", "float | None", "x or None", "'+49'", ""),
+    "duplicates that are passed on": converted("list[int]", "set[int]", "x or []", "[1, 1, 2]", ""),
     "capped set": converted("list[int]", "set[int]", "set(x[:2])", "[1, 1, 2]", ""),
     "minutes beside an __init__": retyped(
         model, "int", "timedelta", "2", "", "def __init__(self, **fields): super().__init__(**fields)"
@@ -350,6 +353,8 @@ HARMLESS = {
     "seconds converted by a model": converted_by_model("int", "timedelta", SECONDS, "2", "timedelta(0, 2)"),
     "padded text converted by a model": converted_by_model("str", "int", "int(x)", "'007'", "7"),
     "price converted by a model": converted_by_model("str", "float", "float(x)", "'3.10'", "3.1"),
+    "converted padded text": converted("str", "int", "int(x)", "'007'", "7"),
+    "padding removed": converted("str", "int", "str(x).lstrip('0')", "'007'", "7"),
     "converted set": converted("list[int]", "set[int]", "set(x)", "[2, 1]", "{1, 2}"),
     "enum that folds case": to_enum("cls.__members__.get(x.upper(), cls.RED)", "Red"),
     "enum with an alias": to_enum("{'crimson': cls.RED}.get(x)", "crimson"),

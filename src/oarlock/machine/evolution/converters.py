@@ -55,9 +55,24 @@ def has_own_converter(cls: Any, name: str) -> bool:
 
 
 def needs_no_coercion(model: Any, stored: dict[str, Any], name: str) -> bool:
-    """Whether a model's validators give a stored field its type, and leave no conversion to Pydantic.
+    """Whether a model's validators give a stored field its type, and leave no conversion to Pydantic."""
+    errors = _strict_errors(model, stored)
+    others = {(each,) for each in model.model_fields if each != name}
+    return errors is not None and all(each["loc"][:1] in others for each in errors)
 
-    Pydantic converts nothing in strict mode, so it then rejects the fields that they have only passed on.
+
+def is_passed_on(model: Any, stored: dict[str, Any], name: str) -> bool:
+    """Whether a model's validators certainly leave a stored field as it is, for Pydantic to convert."""
+    return any(
+        each["loc"][:1] == (name,) and each["type"].endswith("_type") and each["input"] == stored[name]
+        for each in _strict_errors(model, stored) or ()
+    )
+
+
+def _strict_errors(model: Any, stored: dict[str, Any]) -> list[Any] | None:
+    """Return the errors of a stored model in strict mode, or None if a validator fails in another way.
+
+    Pydantic converts nothing in that mode, so it rejects the fields that validators have only passed on.
     """
     from pydantic import ValidationError  # It is installed, because it has made the model.
 
@@ -65,11 +80,10 @@ def needs_no_coercion(model: Any, stored: dict[str, Any], name: str) -> bool:
         given = deepcopy(stored["root"] if model.__pydantic_root_model__ else stored)
         model.model_validate(given, strict=True, by_alias=False, by_name=True)
     except ValidationError as error:
-        others = {(each,) for each in model.model_fields if each != name}
-        return all(each["loc"][:1] in others for each in error.errors())
+        return error.errors()
     except Exception:  # A validator can raise anything.
-        return False
-    return True
+        return None
+    return []
 
 
 def sees_all_fields(model: Any) -> bool:

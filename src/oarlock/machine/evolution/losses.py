@@ -15,6 +15,7 @@ from contextlib import suppress
 from itertools import chain, repeat
 from typing import Any, NamedTuple
 
+from oarlock.machine.evolution.converters import is_passed_on
 from oarlock.machine.evolution.places import Converter, Place
 from oarlock.machine.evolution.spelling import NUMBERS, TIMES, number_in, sketch, spells
 from oarlock.machine.values.atoms import ATOMS
@@ -176,15 +177,18 @@ class LossSearch:
                 continue
             elif key in after or key in own:
                 field = Versions(inner, before[key], after.get(key, ABSENT), own.get(key, ABSENT))
-                found += yield from self._field(field, before)
+                found += yield from self._field(field, before, place)
             elif key in record.fields:
                 found.append(Loss(Cause.CHANGED, inner, before[key]))
             elif not inner.converter.has_run or not _has_moved(key, before, after, loaded):
                 found.append(Loss(Cause.UNKNOWN, inner, before[key]))
         return found
 
-    def _field(self, field: Versions, stored_record: dict[str, Any]) -> _Steps:
+    def _field(self, field: Versions, stored_record: dict[str, Any], outer: Place) -> _Steps:
         found = yield field
+        # Code outside the record may have converted the field before the record's own validators saw it.
+        if outer.converter is Converter.NONE and (cause := _coercion_of(field, stored_record, found)):
+            return [Loss(cause, field.place, field.stored, type(field.loaded))]
         if found and (converted := field.place.converted_in(stored_record)) is not None:
             return (yield field._replace(place=converted))
         return found
@@ -299,6 +303,20 @@ def _pairs_by_plain_key(again: dict[Any, Any], loaded: Any) -> dict[Any, tuple[A
     if again.keys() == loaded.keys():  # The encoding of an `OrderedDict` may have another order.
         return dict(zip(loaded, loaded.items(), strict=True))
     return dict(zip(again, loaded.items(), strict=True))
+
+
+def _coercion_of(field: Versions, stored_record: dict[str, Any], found: list[Loss]) -> Cause | None:
+    """Recognize padding or duplicates that a field's type drops, while its validator converts nothing."""
+    place, stored, again, loaded = field
+    if place.converter is not Converter.OWN or place.record is None or not place.record.is_model:
+        return None
+    if type(again) in NUMBERS and _cause_of(stored, again) is Cause.REINTERPRETED:
+        cause = Cause.REINTERPRETED
+    elif isinstance(loaded, set | frozenset) and any(each.cause is Cause.SHORTENED for each in found):
+        cause = Cause.CHANGED
+    else:
+        return None
+    return cause if is_passed_on(place.record.cls, stored_record, place.key) else None
 
 
 def _is_excluded(record: Tree, key: str) -> bool:
