@@ -148,7 +148,7 @@ def test_an_upgrade_that_comes_too_late_is_reported() -> None:
         assert "move it into an upgrade to version 3" in warnings_after(cls)
 
 
-def migrated_family(*statements: str) -> Member:
+def migrated_family(*statements: str, before: tuple[str, ...] = ()) -> Member:
     class Migrating(Script, version=2):
         @oarlock.upgrade(to=2)
         def migrate(self) -> None:
@@ -157,6 +157,8 @@ def migrated_family(*statements: str) -> Member:
     member = Member(Migrating())
     member.run("insert into parents values (1, 'ann')", "insert into children values (1, 1, 5)")
     member.run("create unique index by_value on notes (value)", "create index by_age on children (age)")
+    for each in before:
+        member.run(each)
     member.apply(encode_switch(2))
     return member
 
@@ -207,6 +209,41 @@ def test_a_replaced_table_loses_no_rule_in_silence(table: str, lost: str, drop: 
     migrated_family(drop, *replace)
     migrated_family(*replace, create)
     migrated_family("drop table children", f"drop table {table}")
+
+
+@pytest.mark.parametrize(
+    "create",
+    [
+        ["create table Notes (id, Value unique)"],
+        ["create table notes (id, value primary key) without rowid"],
+        ["create table notes (id, value)", "create unique index renamed on notes (value desc)"],
+    ],
+)
+def test_an_equal_key_can_replace_a_unique_index(create: list[str]) -> None:
+    member = migrated_family("drop table notes", *create)
+    with pytest.raises(oarlock.CommandFailed, match="UNIQUE"):
+        member.run("insert into notes values (1, 1), (2, 1)")
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("(a)", "(a, b)"),
+        ("(a)", "(a) where b"),
+        ("(a collate nocase)", "(a)"),
+        ("(lower(a))", "(lower(b))"),
+    ],
+)
+def test_another_key_cannot_replace_a_unique_index(old: str, new: str) -> None:
+    create = "create table t (a, b)"
+    before = (create, f"create unique index former on t {old}")
+    with pytest.raises(IncompatibleCode, match="lost the index former"):
+        migrated_family("drop table t", create, f"create unique index latter on t {new}", before=before)
+
+
+def test_a_table_can_replace_a_view_with_a_trigger() -> None:
+    view = ("create view v as select 1", "create trigger t instead of insert on v begin select 1; end")
+    migrated_family("drop view v", "create table v (a)", before=view)
 
 
 def test_an_upgrade_cannot_leave_a_reference_to_a_missing_table() -> None:

@@ -16,17 +16,28 @@ _MISSING_PARENTS = """
     where key."table" collate nocase not in (select name from sqlite_schema)"""
 _TRIGGERS_AND_UNIQUE_INDEXES = """
     select type, name, tbl_name from sqlite_schema
-    where type = 'trigger' or sql like 'create unique index %' order by name"""
+    where (type = 'trigger' or sql like 'create unique index %')
+        and tbl_name collate nocase in (select name from sqlite_schema where type = 'table')
+    order by name"""
+_UNIQUE_COLUMNS = """
+    select list.name, lower(owner.name), lower(part.name), lower(part.coll)
+    from sqlite_schema owner, pragma_index_list(owner.name) list, pragma_index_xinfo(list.name) part
+    where list."unique" and not list.partial and part.key
+        and not exists (select 1 from pragma_index_info(list.name) where cid < 0)"""
 _COMPUTED_INDEXES = """
     select distinct list.name
     from sqlite_schema owner, pragma_index_list(owner.name) list, pragma_index_info(list.name) part
     where list.partial or part.cid < 0
         or part.cid in (select cid from pragma_table_xinfo(owner.name) where hidden)"""
 
+_Key = set[tuple[str, str, str]]
+"""The table, name and collation of each column of a unique index."""
+
 
 def run_upgrade(writer: Connection, upgrade: Callable[[], object]) -> None:
     """Run an upgrade in a transaction that has foreign keys off, and check them afterwards."""
     counters, attached = _counters(writer), writer.run(_TRIGGERS_AND_UNIQUE_INDEXES)
+    keys = _unique_keys(writer)
     writer.dropped.clear()
     upgrade()
     writer.check()
@@ -46,19 +57,32 @@ def run_upgrade(writer: Connection, upgrade: Callable[[], object]) -> None:
             f"a row of {table} refers to a missing row of {parent} (ON DELETE and ON UPDATE do not run in an "
             "upgrade)"
         )
-    _check_still_attached(writer, attached)
+    _check_still_attached(writer, attached, keys)
 
 
-def _check_still_attached(writer: Connection, attached: list[tuple[str, str, str]]) -> None:
+def _check_still_attached(
+    writer: Connection, attached: list[tuple[str, str, str]], keys: dict[str, _Key]
+) -> None:
     """Refuse a replaced table that lacks a trigger or a unique index, which DROP TABLE removes silently."""
     present = {(kind, name.lower()) for kind, name in writer.run("select type, name from sqlite_schema")}
     accounted_for = present | writer.dropped
+    present_keys = _unique_keys(writer).values()
     for kind, name, table in attached:
+        if kind == "index" and keys.get(name) in present_keys:
+            continue  # A constraint, or an index with another name, may have taken its place.
         if ("table", table.lower()) in present and (kind, name.lower()) not in accounted_for:
             raise sqlite3.IntegrityError(
                 f"the table {table} was replaced and has lost the {kind} {name} (create it again, or remove "
                 f"it with DROP {kind.upper()} before you drop the table)"
             )
+
+
+def _unique_keys(writer: Connection) -> dict[str, _Key]:
+    """Return the key of each unique index or constraint that has no expression and no WHERE."""
+    keys: dict[str, _Key] = {}
+    for index, table, column, collation in writer.run(_UNIQUE_COLUMNS):
+        keys.setdefault(index, set()).add((table, column, collation))
+    return keys
 
 
 def _counters(writer: Connection) -> dict[str, int]:
