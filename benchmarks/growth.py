@@ -4,7 +4,7 @@ Each system gets a three-member cluster for each key count, with 100-byte values
 across all clusters, so that background noise affects them equally. The same is then done for each value size,
 with 1,000 keys. With 5,000,000 keys, this takes some 25 minutes, on a machine with 24 GB::
 
-    .venv/bin/python benchmarks/growth.py --keys 100000 1000000 5000000 --plots docs/reference/figures
+    .venv/bin/python benchmarks/growth.py --keys 100000 1000000 5000000 --plots .
 """
 
 from __future__ import annotations
