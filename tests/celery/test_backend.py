@@ -178,9 +178,10 @@ def test_a_group_is_larger_than_one_request(shop: Shop, monkeypatch: pytest.Monk
 def test_chords_work_with_another_broker(tmp_path: Any, oarlock_member: Any) -> None:
     with closing(Shop(tmp_path, broker_url="memory://", broker_transport="memory")) as shop:
         chord = Chord(shop, oarlock_member, 2)
-        for position in (0, 0, 1, 1):
-            chord.finish(position)
         with shop.app.connection_for_read() as connection:
+            connection.default_channel.queue_purge("celery")  # All tests of a process share this broker.
+            for position in (0, 0, 1, 1):
+                chord.finish(position)
             assert connection.default_channel.queue_purge("celery") == 1
 
 
