@@ -40,3 +40,10 @@ def test_a_member_that_moves_takes_the_address_from_its_former_holder():
 def test_a_lost_voter_gets_no_address():
     cluster = replace(CLUSTER, members=(Member(1, "b (data lost, 1)"), B))
     assert not wanted_changes(EntryFacts(1, cluster, 9, claimed_urls=("http://x:1",)))
+
+
+def test_a_lost_voter_whose_replacement_is_gone_takes_its_name_back():
+    cluster = replace(CLUSTER, members=(Member(1, "a (data lost, 1)"), B))
+    assert not wanted_changes(EntryFacts(1, cluster, 9))
+    wanted = wanted_changes(EntryFacts(1, cluster, 9, claimed_urls=("http://new:1",)))
+    assert wanted == {Purpose.MOVE: Change(update=(Member(1, "a", ("http://new:1",)),), expected_index=9)}

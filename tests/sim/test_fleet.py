@@ -52,6 +52,15 @@ def test_the_cluster_heals_and_loses_nothing(number):
     assert report.passed, report.failure
 
 
+@pytest.mark.parametrize("seed", [9410066, 9410090], ids=["at its successor's address", "elsewhere"])
+def test_a_former_volume_that_is_let_back_in_gets_its_whole_entry(seed):
+    plan = draw(seed)
+    assert "former_volume" in [fault.kind for fault in plan.faults]
+    with quiet():
+        report = Simulation(plan).run()
+    assert report.passed, report.failure
+
+
 def test_the_seeds_draw_every_operation():
     assert {fault.kind for seed in range(200) for fault in draw(seed).faults} >= {*get_args(Operation)}
 

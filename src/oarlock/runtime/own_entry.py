@@ -20,7 +20,7 @@ from oarlock.raft import Configuration, Index, Member, NodeId, Raft
 from oarlock.raft.types import Change
 from oarlock.runtime.addresses import PeerAddresses, displaced_by, move
 from oarlock.runtime.changes import ChangeRequests
-from oarlock.runtime.replacement import complete_replacement, is_lost_voter, predecessors
+from oarlock.runtime.replacement import complete_replacement, former_name, is_lost_voter, predecessors
 from oarlock.runtime.settings import MemberAttributes
 from oarlock.runtime.startup import AWAITS_VOTE
 
@@ -88,6 +88,9 @@ def has_free_seat(configuration: Configuration, learner: NodeId, max_voters: int
 
 
 def _move(facts: EntryFacts, entry: Member) -> Change | None:
+    if is_lost_voter(entry) and all(each.name != former_name(entry) for each in facts.configuration.members):
+        # Its replacement is gone, so nobody else would ever take this slot.
+        entry = replace(entry, name=former_name(entry))
     if facts.claimed_urls and not is_lost_voter(entry):
         moved = replace(entry, peer_urls=facts.claimed_urls)
         return Change(update=(moved, *displaced_by(moved, facts.configuration)))
@@ -125,6 +128,8 @@ class OwnEntry:
         self.unpublished = attributes
         self.claimed_urls: Callable[[], tuple[str, ...]] = tuple
         self.max_voters: Callable[[], int] = lambda: 0
+        self._attributes = attributes
+        self._was_lost = False
         self._raft = raft
         self._changes = changes
         self._addresses = addresses
@@ -160,6 +165,7 @@ class OwnEntry:
         with suppress(Stopped):
             while True:
                 self._changed.clear()
+                self._republish_after_return()
                 facts = self._facts()
                 wanted = wanted_changes(facts)
                 if facts.is_applied and Purpose.PUBLISH not in wanted:
@@ -173,6 +179,15 @@ class OwnEntry:
                         config.heartbeat_interval if is_busy else config.election_timeout
                     ):
                         await self._changed.wait()
+
+    def _republish_after_return(self) -> None:
+        """Publish again once this member has its slot back, because a lost voter's entry is emptied."""
+        raft = self._raft
+        entries = (each.member(raft.id) for each in (raft.configuration, raft.committed_configuration))
+        is_lost = any(entry is not None and is_lost_voter(entry) for entry in entries)
+        if self._was_lost and not is_lost:
+            self.unpublished = self._attributes
+        self._was_lost = is_lost
 
     def _facts(self) -> EntryFacts:
         raft, moved = self._raft, self._addresses.moved

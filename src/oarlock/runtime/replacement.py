@@ -60,6 +60,11 @@ def is_lost_voter(voter: Member) -> bool:
     return not voter.peer_urls and voter.name.endswith(_lost_voter_name("", voter.id))
 
 
+def former_name(lost: Member) -> str:
+    """Return the name that a lost voter has passed to its replacement."""
+    return lost.name.removesuffix(_lost_voter_name("", lost.id))
+
+
 def complete_replacement(
     configuration: Configuration, member_id: NodeId, peer_urls: tuple[str, ...] = ()
 ) -> Change | None:
