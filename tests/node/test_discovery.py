@@ -91,6 +91,11 @@ def test_only_the_first_member_founds_and_only_if_no_address_is_silent():
     assert not decide(A, survey._replace(silent={"c": ""})).founders
 
 
+def test_an_agreement_on_other_members_does_not_count():
+    own, other = decide(A, survey_of(A, B)).agreed, decide(B, survey_of(B, C)).agreed
+    assert not decide(A, survey_of(replace(A, agreed=own), replace(B, agreed=other))).founders
+
+
 def test_a_member_joins_the_only_cluster_that_has_a_leader():
     one, other = replace(B, history=History(7), has_leader=True), replace(C, history=History(8))
     assert decide(A, survey_of(A, one, other)).join == B.member.peer_urls
