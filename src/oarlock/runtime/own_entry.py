@@ -89,7 +89,7 @@ def has_free_seat(configuration: Configuration, learner: NodeId, max_voters: int
 
 def _move(facts: EntryFacts, entry: Member) -> Change | None:
     if is_lost_voter(entry) and all(each.name != former_name(entry) for each in facts.configuration.members):
-        # Its replacement is gone, so nobody else would ever take this slot.
+        # This voter's replacement is gone, so no other member would ever take its slot.
         entry = replace(entry, name=former_name(entry))
     if facts.claimed_urls and not is_lost_voter(entry):
         moved = replace(entry, peer_urls=facts.claimed_urls)

@@ -56,7 +56,7 @@ def predecessors(configuration: Configuration, member_id: NodeId) -> list[NodeId
 
 
 def is_lost_voter(voter: Member) -> bool:
-    """Whether this is the entry of a voter that has lost its data, and will never respond again."""
+    """Whether this is the placeholder entry of a voter whose data is presumed lost."""
     return not voter.peer_urls and voter.name.endswith(_lost_voter_name("", voter.id))
 
 
