@@ -191,7 +191,10 @@ class PySyncObjMember:
         await done.wait()
 
     def _log_start(self) -> int:
-        return int(self._shop._SyncObj__raftLog[0][1])
+        try:
+            return int(self._shop._SyncObj__raftLog[0][1])
+        except IndexError:  # PySyncObj's thread has emptied the log, to begin it again after a snapshot.
+            return 0
 
     async def snapshot(self) -> None:
         before = self._log_start()
