@@ -5,6 +5,7 @@ for each, through asyncpg. Oarlock keeps the shop in objects or in SQLite, and i
 of the leader or of a follower. Each load of concurrent orders gets a new cluster.
 
     .venv/bin/python benchmarks/against_postgres.py --snapshots
+    .venv/bin/python benchmarks/against_postgres.py --snapshots --build --shared
     .venv/bin/python benchmarks/against_postgres.py --rounds 1 --seconds 1
 """
 
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import ctypes
 import json
 import os
 import secrets
@@ -40,6 +42,7 @@ from oarlock.errors import OarlockError
 from oarlock.server.processes import HOST, TIMEOUT, PortReservation
 
 POSTGRES = "PostgreSQL"
+PR_SET_CHILD_SUBREAPER = 36
 WARM_UP_SECONDS = 0.5
 SHORT_SECONDS = 1.5
 """Reads cause no snapshots, and a single caller causes few, so these loads are short."""
@@ -71,12 +74,13 @@ class Result(NamedTuple):
 
 
 async def start_oarlock(
-    kind: str, role: str, stack: AsyncExitStack, directory: Path, ports: list[int]
+    kind: str, role: str, settings: str, stack: AsyncExitStack, directory: Path, ports: list[int]
 ) -> RunLoad:
     peers = ",".join(f"m{port}=http://{HOST}:{port}" for port in ports)
     members = []
+    stack.callback(kill_shared_members)
     for port in ports:
-        command = sys.executable, shop.__file__, kind, f"m{port}", directory / str(port), peers
+        command = sys.executable, shop.__file__, kind, f"m{port}", directory / str(port), peers, settings
         member = await asyncio.create_subprocess_exec(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         stack.push_async_callback(stop, member, signal.SIGKILL)
         members.append(member)
@@ -152,11 +156,28 @@ async def stop(process: asyncio.subprocess.Process, how: signal.Signals) -> None
     await process.wait()
 
 
+def adopt_shared_members() -> None:
+    """Become the parent of the members that detach from their workers, so that their CPU time counts."""
+    if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
+        raise OSError(ctypes.get_errno(), "cannot adopt the processes of shared members")
+
+
+def kill_shared_members() -> None:
+    """Kill the adopted processes, which are the only children once the workers have been stopped."""
+    while children := children_of(os.getpid()):
+        os.kill(children[0], signal.SIGKILL)
+        os.waitpid(children[0], 0)
+
+
+def children_of(pid: int) -> list[int]:
+    files = Path(f"/proc/{pid}/task").glob("*/children")
+    return [int(child) for file in files for child in file.read_text().split()]
+
+
 def cpu_of_tree(pid: int) -> float:
     """Return the CPU time of a process and its descendants, in seconds."""
     try:
-        children = " ".join(file.read_text() for file in Path(f"/proc/{pid}/task").glob("*/children"))
-        return cpu_seconds(pid) + sum(cpu_of_tree(int(child)) for child in children.split())
+        return cpu_seconds(pid) + sum(map(cpu_of_tree, children_of(pid)))
     except (OSError, OarlockError):  # It has just exited.
         return 0.0
 
@@ -200,6 +221,8 @@ def main() -> None:
     add("--rounds", type=int, default=3, help="number of rounds (default: 3)")
     add("--seconds", type=float, default=5.0, help="duration of the concurrent orders (default: 5)")
     add("--snapshots", action="store_true", help="prolong them until each member has written a snapshot")
+    add("--build", action="store_true", help="give Oarlock's members a build")
+    add("--shared", action="store_true", help="run each of them in a process of its own, with shared=True")
     add("--postgres", type=Path, default=find_postgres(), help="the directory with initdb and postgres")
     add("--directory", type=Path, default="/var/tmp", help="a directory on a disk (default: /var/tmp)")
     options = parser.parse_args()
@@ -208,8 +231,10 @@ def main() -> None:
     if options.rounds < 1 or options.seconds <= 0:
         parser.error("--rounds and --seconds must be positive")
     warn_if_unoptimized()
+    adopt_shared_members()
+    settings = json.dumps({"build": "benchmark" if options.build else None, "shared": options.shared})
     ours = {
-        f"{kind}, {role}": partial(start_oarlock, kind, role)
+        f"{kind}, {role}": partial(start_oarlock, kind, role, settings)
         for kind in shop.SHOPS
         for role in ("leader", "follower")
     }

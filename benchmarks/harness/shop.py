@@ -1,8 +1,9 @@
 """The shop of `against_postgres.py`, with its loads. As a program, it is one of the three members.
 
-    shop.py objects|SQLite NAME DIRECTORY PEERS
+    shop.py objects|SQLite NAME DIRECTORY PEERS SETTINGS
 
-A member prints whether it leads. For each line of input, it then runs a load, and prints the result.
+SETTINGS are further arguments of `Replica`, as JSON. A member prints whether it leads. For each line of
+input, it then runs a load, and prints the result.
 """
 
 import asyncio
@@ -130,9 +131,12 @@ async def run_load(
     return next(numbers), time.monotonic() - began
 
 
-async def run_member(kind: str, name: str, directory: str, peers: str) -> None:
+async def run_member(kind: str, name: str, directory: str, peers: str, settings: str) -> None:
     shop = SHOPS[kind]
-    async with oarlock.Replica(shop(), name=name, data_dir=directory, initial_cluster=peers) as replica:
+    replica = oarlock.Replica(
+        shop(), name=name, data_dir=directory, initial_cluster=peers, **json.loads(settings)
+    )
+    async with replica:
         await replica.wait_for_leader(60)
         if leads := replica.is_leader:
             await replica.submit(shop.fill)
