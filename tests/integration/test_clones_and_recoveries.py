@@ -529,7 +529,7 @@ async def test_members_are_removed_and_added_again_as_their_messages_advise(make
         if not has_data:
             wipe(last)
             last.start()
-            await logs(last, "remove it with `oarlock member remove`, then add it again")
+            await logs(last, "`oarlock member remove` or `Replica.remove`, then add it again")
         await persist(partial(oarlock, "member", "remove", old, "--endpoints", first.endpoint))
         await asyncio.to_thread(last.wait, PATIENCE)
         if has_data:

@@ -10,6 +10,7 @@ import pytest
 import yaml
 from msgspec.structs import astuple
 
+from oarlock import Replica
 from oarlock.cli.replica.commands import replica_command
 from oarlock.host.advice import GENERAL, READY_MEMBER, Wording, worded_for, wording
 from oarlock.library.config_files import ClientFile, MemberFile
@@ -78,6 +79,14 @@ def test_every_command_and_flag_in_the_advice_exists_for_a_ready_member() -> Non
 def test_advice_for_the_server_is_detected(text: str) -> None:
     with pytest.raises(AssertionError):
         check(text)
+
+
+def test_advice_that_names_a_command_for_the_server_s_members_also_names_the_call_of_a_replica() -> None:
+    parts = [each for each in astuple(GENERAL) if "`oarlock member " in each]
+    assert parts
+    for part in parts:
+        [name] = re.findall(r"`Replica\.(\w+)`", part)
+        assert hasattr(Replica, name), part
 
 
 def test_each_part_of_the_wording_is_used_and_differs_for_a_ready_member() -> None:

@@ -16,10 +16,9 @@ import msgspec
 class Wording(msgspec.Struct, frozen=True):
     """The parts of messages that depend on the product. The defaults fit the server and a `Replica`."""
 
-    add_member: str = "`oarlock member add`"
-    ways_to_add_member: str = "`oarlock member add` or `Replica.add_member`"
-    remove_member: str = "`oarlock member remove`"
-    list_members: str = "`oarlock member list`"
+    add_member: str = "`oarlock member add` or `Replica.add_member`"
+    remove_member: str = "`oarlock member remove` or `Replica.remove`"
+    list_members: str = "`oarlock member list` or `Replica.members`"
     diagnosis: str = "`oarlock doctor`"
     join_setting: str = "`--join URL` (server) or `join=` (a Replica)"
     skip_bootstrap_setting: str = (
@@ -43,7 +42,6 @@ class Wording(msgspec.Struct, frozen=True):
 GENERAL = Wording()
 READY_MEMBER = Wording(
     add_member="`oarlock replica add`",
-    ways_to_add_member="`oarlock replica add`",
     remove_member="`oarlock replica remove`",
     list_members="`oarlock replica status`",
     diagnosis="`oarlock replica status`",

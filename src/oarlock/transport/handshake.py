@@ -96,7 +96,8 @@ class Handshaker:
         if hello.cluster_id != self.cluster_id:
             return HelloRejected(
                 f"it belongs to cluster {hello.cluster_id:x}, this is cluster {self.cluster_id:x}: "
-                "the initial cluster and its token must be the same on all members"
+                "the initial cluster and its token must be the same on all members. A restore also creates "
+                "a new cluster, which the old members cannot join"
             )
         if self._was_removed(hello.sender):
             return HelloRejected(

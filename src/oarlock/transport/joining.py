@@ -212,7 +212,7 @@ def member_for(configuration: Configuration, join: Join) -> Member | HelloReject
         identity = f"the name {join.name!r}"
         found = [member for member in configuration.members if member.name == join.name]
     if not found:
-        reason = f"no member with {identity[:200]}: add it first with {wording().ways_to_add_member}"
+        reason = f"no member with {identity[:200]}: add it first with {wording().add_member}"
         return HelloRejected(reason, RejectionCode.NO_MEMBER)
     if len(found) > 1:
         ids = ", ".join(f"{member.id:x}" for member in found)

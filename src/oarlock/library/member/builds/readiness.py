@@ -93,7 +93,7 @@ class Readiness:
                 cause = f"the state may be on {' or '.join(silent)}, which is silent. Unless it returns,"
             return (
                 f"{cause} {describe(tenure.build)} has to run once more: "
-                f"start it on {where}, and wait until that member is healthy. {_ACCEPT}"
+                f"start it on {where}, and wait until all running members are healthy. {_ACCEPT}"
             )
         if not self._roster.servers:
             return "no member that has the state is available yet"
