@@ -163,21 +163,25 @@ def adopt_shared_members() -> None:
 
 
 def kill_shared_members() -> None:
-    """Kill the adopted processes, which are the only children once the workers have been stopped."""
-    while children := children_of(os.getpid()):
-        os.kill(children[0], signal.SIGKILL)
-        os.waitpid(children[0], 0)
+    """Kill the adopted members, which would outlive their workers, and then their children."""
+    while (pid := find_shared_member()) is not None:
+        os.kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)
 
 
-def children_of(pid: int) -> list[int]:
-    files = Path(f"/proc/{pid}/task").glob("*/children")
-    return [int(child) for file in files for child in file.read_text().split()]
+def find_shared_member() -> int | None:
+    # Other children may come from the shell, as `tee` does.
+    for child in Path(f"/proc/self/task/{os.getpid()}/children").read_text().split():
+        if b"oarlock.library.shared.process" in Path(f"/proc/{child}/cmdline").read_bytes():
+            return int(child)
+    return None
 
 
 def cpu_of_tree(pid: int) -> float:
     """Return the CPU time of a process and its descendants, in seconds."""
     try:
-        return cpu_seconds(pid) + sum(map(cpu_of_tree, children_of(pid)))
+        children = " ".join(file.read_text() for file in Path(f"/proc/{pid}/task").glob("*/children"))
+        return cpu_seconds(pid) + sum(cpu_of_tree(int(child)) for child in children.split())
     except (OSError, OarlockError):  # It has just exited.
         return 0.0
 

@@ -1,7 +1,8 @@
 """Run one Celery app on three ready members, and on three Redis servers with Sentinel that fsync every write.
 
 It counts the accepted tasks that a failover loses, times the return of a killed worker's tasks, and measures
-the rate with 12 producers. It runs in a network namespace of its own, and needs `redis-server` and `nft`.
+the rate with 12 producers. It runs in a network namespace of its own, and needs `redis-server`, `nft` and
+the packages of `celery[redis]`.
 
     .venv/bin/python benchmarks/celery_against_redis.py rate --rounds 1
     .venv/bin/python benchmarks/celery_against_redis.py rate --queues 50
