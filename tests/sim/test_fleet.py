@@ -52,7 +52,11 @@ def test_the_cluster_heals_and_loses_nothing(number):
     assert report.passed, report.failure
 
 
-@pytest.mark.parametrize("seed", [9410066, 9410090], ids=["at its successor's address", "elsewhere"])
+@pytest.mark.parametrize(
+    "seed",
+    [9410066, 9520970, 9410090],
+    ids=["at its successor's address", "at its successor's new address", "elsewhere"],
+)
 def test_a_former_volume_that_is_let_back_in_gets_its_whole_entry(seed):
     plan = draw(seed)
     assert "former_volume" in [fault.kind for fault in plan.faults]

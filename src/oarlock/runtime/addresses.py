@@ -24,7 +24,7 @@ from oarlock.raft import Configuration, Member, NodeId, Raft
 from oarlock.raft.types import Change
 from oarlock.runtime.out_of_band import out_of_band_group
 from oarlock.runtime.ports import Transport
-from oarlock.runtime.replacement import is_lost_voter
+from oarlock.runtime.replacement import former_name, is_lost_voter
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -189,11 +189,22 @@ class PeerAddresses:
         self._leaving.clear()
 
     def _with_given_urls(self, member: Member) -> Member:
-        if is_lost_voter(member) or (member.id == self._raft.id and not self.moved):
+        if is_lost_voter(member):
+            return replace(member, peer_urls=self._urls_of_lost(member))
+        if member.id == self._raft.id and not self.moved:
             return member
         urls = urls_of(member, self._peers, self._settled, moved=self.moved)
         found = (url for each in self._located if each.id == member.id for url in each.peer_urls)
         return replace(member, peer_urls=tuple(dict.fromkeys((*urls, *found))))
+
+    def _urls_of_lost(self, lost: Member) -> tuple[str, ...]:
+        """Return the address of a lost voter's replacement, if the voter itself was found there.
+
+        It may then reclaim its slot, but it does not announce an address that its own log lacks.
+        """
+        found = [each.peer_urls for each in self._located if each.id == lost.id]
+        named = (each for each in self._raft.configuration.members if each.name == former_name(lost))
+        return next((each.peer_urls for each in named if each.peer_urls in found), ())
 
     def _is_unrecorded(self) -> bool:
         raft = self._raft
