@@ -52,16 +52,21 @@ def test_the_cluster_heals_and_loses_nothing(number):
     assert report.passed, report.failure
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [9410066, 9520970, 9410090],
-    ids=["at its successor's address", "at its successor's new address", "elsewhere"],
-)
+@pytest.mark.parametrize("seed", [9410066, 9410090], ids=["at its successor's address", "elsewhere"])
 def test_a_former_volume_that_is_let_back_in_gets_its_whole_entry(seed):
     plan = draw(seed)
     assert "former_volume" in [fault.kind for fault in plan.faults]
     with quiet():
         report = Simulation(plan).run()
+    assert report.passed, report.failure
+
+
+def test_a_former_volume_at_its_successor_s_new_address_outlasts_that_successor_s_eviction():
+    plan = draw(9520970)
+    first = plan.faults[0]  # The next operation would replace the member before the eviction.
+    assert first.kind == "former_volume"
+    with quiet():
+        report = Simulation(replace(plan, faults=(first,))).run()
     assert report.passed, report.failure
 
 

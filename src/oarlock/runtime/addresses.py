@@ -200,7 +200,7 @@ class PeerAddresses:
     def _urls_of_lost(self, lost: Member) -> tuple[str, ...]:
         """Return the address of a lost voter's replacement, if the voter itself was found there.
 
-        It may then reclaim its slot, but it does not announce an address that its own log lacks.
+        Its peers would not dial it otherwise, because it does not announce an address that its log lacks.
         """
         found = [each.peer_urls for each in self._located if each.id == lost.id]
         named = (each for each in self._raft.configuration.members if each.name == former_name(lost))
