@@ -153,7 +153,7 @@ def test_markers_and_the_indexes_of_events_also_work_after_a_restore(
         assert rows_at(data, indexes[-1]) == rows_at(data, markers[-1]) == {0: number}
         assert rows_at(data, indexes[-1] - 1) == {0: 0}
         assert cli("inspect", data, "--until", markers[-1]).endswith(f"add(0, {number})\n")
-    for taken_back in (indexes[1], markers[1]):
+    for taken_back in (indexes[1] - 1, indexes[1], markers[1]):
         assert "from before the restore" in cli("inspect", data, "--until", taken_back, code=2)
 
 

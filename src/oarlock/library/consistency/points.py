@@ -7,6 +7,7 @@ import math
 import re
 from contextlib import suppress
 from datetime import datetime
+from itertools import takewhile
 from typing import NamedTuple, SupportsIndex
 
 from oarlock.errors import UsageError
@@ -108,13 +109,27 @@ def _without_epoch(past: Past, number: int) -> int:
         return number
     # A later epoch has used the following indexes again.
     end = min((first - 1 for each, first in epochs.items() if each > epoch), default=past.recorded.last)
-    if number - epoch > end:
+    has_ended = any(each > epoch for each in epochs)
+    if number - epoch > end or (has_ended and _follows_all_commands(past, number - epoch, end)):
         raise UsageError(
             f"{past.data_dir}: the member has no record of the index {number} from `commands()`. If the "
             "cluster was restored since that command, use a data directory from before the restore. "
             "Otherwise, try another member, or subtract the cluster's `epoch`"
         )
     return number - epoch
+
+
+def _follows_all_commands(past: Past, index: int, end: int) -> bool:
+    """Return whether the log has an index, and no command from there up to `end`.
+
+    A restored cluster logs such entries before it begins its epoch, at the indexes of lost commands.
+    """
+    has_index = False
+    for entry in takewhile(lambda each: each.index <= end, past.entries(index - 1)):
+        if entry.kind is COMMAND:
+            return False
+        has_index = has_index or entry.index == index
+    return has_index
 
 
 def _index_at(past: Past, time: float) -> int:
