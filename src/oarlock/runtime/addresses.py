@@ -24,7 +24,7 @@ from oarlock.raft import Configuration, Member, NodeId, Raft
 from oarlock.raft.types import Change
 from oarlock.runtime.out_of_band import out_of_band_group
 from oarlock.runtime.ports import Transport
-from oarlock.runtime.replacement import former_name, is_lost_voter
+from oarlock.runtime.replacement import is_lost_voter, replacement_of
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -203,8 +203,8 @@ class PeerAddresses:
         Its peers would not dial it otherwise, because it does not announce an address that its log lacks.
         """
         found = [each.peer_urls for each in self._located if each.id == lost.id]
-        named = (each for each in self._raft.configuration.members if each.name == former_name(lost))
-        return next((each.peer_urls for each in named if each.peer_urls in found), ())
+        new = replacement_of(self._raft.configuration, lost)
+        return new.peer_urls if new is not None and new.peer_urls in found else ()
 
     def _is_unrecorded(self) -> bool:
         raft = self._raft

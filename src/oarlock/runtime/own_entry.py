@@ -20,7 +20,13 @@ from oarlock.raft import Configuration, Index, Member, NodeId, Raft
 from oarlock.raft.types import Change
 from oarlock.runtime.addresses import PeerAddresses, displaced_by, move
 from oarlock.runtime.changes import ChangeRequests
-from oarlock.runtime.replacement import complete_replacement, former_name, is_lost_voter, predecessors
+from oarlock.runtime.replacement import (
+    complete_replacement,
+    former_name,
+    is_lost_voter,
+    predecessors,
+    replacement_of,
+)
 from oarlock.runtime.settings import MemberAttributes
 from oarlock.runtime.startup import AWAITS_VOTE
 
@@ -88,7 +94,7 @@ def has_free_seat(configuration: Configuration, learner: NodeId, max_voters: int
 
 
 def _move(facts: EntryFacts, entry: Member) -> Change | None:
-    if is_lost_voter(entry) and all(each.name != former_name(entry) for each in facts.configuration.members):
+    if is_lost_voter(entry) and replacement_of(facts.configuration, entry) is None:
         # This voter's replacement is gone, so no other member would ever take its slot.
         entry = replace(entry, name=former_name(entry))
     if facts.claimed_urls and not is_lost_voter(entry):

@@ -9,7 +9,7 @@ old member::
     voters a, b, c; learner d    d gets the name and the addresses of c, which remains a voter
     voters a, b, d               d has caught up, and replaces c in one joint change (4.3)
 
-The old ID, called the *lost voter*, never responds again, but it remains a voter until the replacement is
+The old ID, called the *lost voter*, is presumed to be gone, but it remains a voter until the replacement is
 complete. The quorum thus never shrinks, and the replacement needs a majority of intact members.
 
 Replacement uses only ordinary membership changes, so it is safe whatever caused the data loss. The old member
@@ -65,6 +65,11 @@ def former_name(lost: Member) -> str:
     return lost.name.removesuffix(_lost_voter_name("", lost.id))
 
 
+def replacement_of(configuration: Configuration, lost: Member) -> Member | None:
+    """Return the member that has a lost voter's former name, if it is still in the configuration."""
+    return next((each for each in configuration.members if each.name == former_name(lost)), None)
+
+
 def complete_replacement(
     configuration: Configuration, member_id: NodeId, peer_urls: tuple[str, ...] = ()
 ) -> Change | None:
@@ -82,8 +87,7 @@ def complete_replacement(
     """
     own = configuration.member(member_id)
     if own is not None and is_lost_voter(own):
-        named = (each for each in configuration.members if own.name == _lost_voter_name(each.name, own.id))
-        new = next(named, None)
+        new = replacement_of(configuration, own)
         if new is None or configuration.is_voter(new.id) or new.peer_urls != peer_urls:
             return None
         reclaimed = Member(own.id, new.name, new.peer_urls, own.client_urls, new.priority)

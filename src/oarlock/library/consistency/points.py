@@ -107,16 +107,22 @@ def _without_epoch(past: Past, number: int) -> int:
     epoch = max((each for each in epochs if each < number), default=0)
     if not epoch and number < _EPOCH_MIN:
         return number
-    # A later epoch has used the following indexes again.
-    end = min((first - 1 for each, first in epochs.items() if each > epoch), default=past.recorded.last)
-    has_ended = any(each > epoch for each in epochs)
-    if number - epoch > end or (has_ended and _follows_all_commands(past, number - epoch, end)):
+    if not _is_of_epoch(past, number - epoch, epoch):
         raise UsageError(
             f"{past.data_dir}: the member has no record of the index {number} from `commands()`. If the "
             "cluster was restored since that command, use a data directory from before the restore. "
             "Otherwise, try another member, or subtract the cluster's `epoch`"
         )
     return number - epoch
+
+
+def _is_of_epoch(past: Past, index: int, epoch: int) -> bool:
+    """Return whether the member has applied an index, and no later epoch has used it again."""
+    later = [first for each, first in past.recorded.epochs.items() if each > epoch]
+    if not later:
+        return index <= past.recorded.last
+    end = min(later) - 1
+    return index <= end and not _follows_all_commands(past, index, end)
 
 
 def _follows_all_commands(past: Past, index: int, end: int) -> bool:
