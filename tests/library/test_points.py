@@ -16,8 +16,10 @@ import pytest
 import oarlock
 from oarlock.library.consistency import checked_machine
 from oarlock.library.consistency.past import Past
+from oarlock.library.member.features import Features
 from oarlock.machine import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation
+from oarlock.sync import Replica
 from tests.library import test_past
 from tests.library.stores import Store
 from tests.library.test_past import CLASS, Cli, Make, fill, rows_at
@@ -155,6 +157,34 @@ def test_markers_and_the_indexes_of_events_also_work_after_a_restore(
         assert cli("inspect", data, "--until", markers[-1]).endswith(f"add(0, {number})\n")
     for taken_back in (indexes[1] - 1, indexes[1], markers[1]):
         assert "from before the restore" in cli("inspect", data, "--until", taken_back, code=2)
+
+
+@pytest.mark.parametrize("build", [None, "new"])
+def test_a_lost_index_is_refused_before_the_restored_cluster_has_begun_its_epoch(
+    tmp_path: Path, url: str, monkeypatch: pytest.MonkeyPatch, build: str | None
+) -> None:
+    backup, place = tmp_path / "backup", {"name": "a", "initial_cluster": {"a": url}}
+
+    def start(directory: str, build: str | None) -> Any:
+        if backup.exists():
+            oarlock.restore(backup, tmp_path / directory, **place)
+        return Replica(Store(), data_dir=tmp_path / directory, build=build, request_timeout=PATIENCE, **place)
+
+    def has_reused_the_index() -> None:
+        assert Past(tmp_path / "third").recorded.last > end
+
+    for directory in ("first", "second"):
+        with start(directory, build and "old") as replica:
+            replica.submit(Store.wipe, "")
+            end = replica.backup(backup)
+            add(replica, 1)
+            lost = replica.epoch + end + 1
+    assert oarlock.replay(Store(), tmp_path / "second", until=lost).index == end + 1
+    monkeypatch.setattr(Features, "_begin_epoch", lambda *_: asyncio.Event().wait())
+    with start("third", build):  # With a build, the member also logs tenures, which are commands.
+        insist(has_reused_the_index)
+    with pytest.raises(oarlock.UsageError, match="from before the restore"):
+        rows_at(tmp_path / "third", lost)
 
 
 def test_a_snapshot_that_the_member_replaces_meanwhile_is_not_needed(member: Make, data: Path) -> None:

@@ -11,9 +11,11 @@ from itertools import takewhile
 from typing import NamedTuple, SupportsIndex
 
 from oarlock.errors import UsageError
+from oarlock.library.consistency.logged_calls import call_in
 from oarlock.library.consistency.past import Past, command_of
-from oarlock.machine.versions import mark_of
-from oarlock.raft.types import COMMAND
+from oarlock.machine.built_in.tenure import runs_application
+from oarlock.machine.versions import SWITCH, mark_of
+from oarlock.raft.types import COMMAND, Entry
 from oarlock.runtime.status import moment
 
 _log = logging.getLogger("oarlock.library")
@@ -117,25 +119,20 @@ def _without_epoch(past: Past, number: int) -> int:
 
 
 def _is_of_epoch(past: Past, index: int, epoch: int) -> bool:
-    """Return whether the member has applied an index, and no later epoch has used it again."""
-    later = [first for each, first in past.recorded.epochs.items() if each > epoch]
-    if not later:
-        return index <= past.recorded.last
-    end = min(later) - 1
-    return index <= end and not _follows_all_commands(past, index, end)
+    """Return whether the application has a command in an epoch, at or after an index.
 
-
-def _follows_all_commands(past: Past, index: int, end: int) -> bool:
-    """Return whether the log has an index, and no command from there up to `end`.
-
-    A restored cluster logs such entries before it begins its epoch, at the indexes of lost commands.
+    Other entries prove nothing: a restored cluster logs some at the indexes of lost commands, before it
+    begins its own epoch.
     """
-    has_index = False
-    for entry in takewhile(lambda each: each.index <= end, past.entries(index - 1)):
-        if entry.kind is COMMAND:
-            return False
-        has_index = has_index or entry.index == index
-    return has_index
+    later = [first for each, first in past.recorded.epochs.items() if each > epoch]
+    end = min(later) - 1 if later else past.recorded.last
+    entries = takewhile(lambda each: each.index <= end, past.entries(index - 1))
+    return any(map(_is_from_application, entries))
+
+
+def _is_from_application(entry: Entry) -> bool:
+    call = call_in(command_of(entry).data) if entry.kind is COMMAND else None
+    return call is not None and runs_application(call.name) and call.name != SWITCH
 
 
 def _index_at(past: Past, time: float) -> int:
