@@ -24,9 +24,9 @@ _CAUSES = {
     ),
     "threads": (
         "other threads of its process, which held the GIL",
-        "compute in other processes, or pass shared=True to Replica, so that the member has a process of its "
-        "own (lock(name) then replaces leadership()). sys.setswitchinterval(0.0005) shortens the waits for "
-        "threads that run Python code",
+        "compute in other processes. If the member has no process of its own yet, pass shared=True to "
+        "Replica (lock(name) then replaces leadership()). sys.setswitchinterval(0.0005) shortens the waits "
+        "for threads that run Python code",
     ),
     "application": (
         "the application's own code, which blocked the event loop, unless "
