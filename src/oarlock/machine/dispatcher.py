@@ -508,7 +508,7 @@ class MachineAdapter:
         tenure = self.extensions.tenure
         if tenure.voids(call.tenure):
             raise with_code(Busy("the build in force has changed: nothing was done"), "other_build")
-        # A running member stands by before it gets here, but not while it replays a long log from its files.
+        # A member stands by before it gets here, so this is only a second line of defense.
         if not self.may_execute(command.index):
             raise IncompatibleCode(
                 f"only the build {tenure.build!r} may execute the entry at index {command.index}: start this "

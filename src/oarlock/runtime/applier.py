@@ -21,7 +21,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
@@ -43,6 +43,7 @@ from oarlock.raft.messages import InstallSnapshot
 from oarlock.raft.types import Entry, Index, NodeId, Snapshot, StoredSnapshot
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
+from oarlock.runtime.gate import Gate
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.proposals import Ours, Proposals
 from oarlock.runtime.reads import Reads
@@ -55,29 +56,13 @@ _log = logging.getLogger("oarlock.runtime")
 _SPACE_SECONDS = 1.0
 """Retry interval while the disk is full."""
 _HELD_BYTES_MAX = 256 << 20
-"""Memory limit for a halted member's unapplied entries. The member stops when it exceeds this limit."""
+"""Memory limit for the new entries that a halted member holds. The member stops beyond this limit."""
 _ENTRY_BYTES = 200
 """Approximate memory overhead of an entry."""
 
 
 class StandsBy(OarlockError):
     """The reason for the halt of a member that stands by."""
-
-
-class Gate(Protocol):
-    """The optional attribute `gate` of a state machine, which decides when its member stands by."""
-
-    @property
-    def reason(self) -> str: ...
-
-    @property
-    def may_snapshot(self) -> bool: ...
-
-    def admit(self, entries: Sequence[Entry]) -> int:
-        """Return how many entries to apply before asking again. With 0, the member stands by."""
-
-    def hold(self, entries: Sequence[Entry]) -> None:
-        """Note the entries that are committed while the member stands by."""
 
 
 @dataclass(eq=False)
@@ -122,6 +107,7 @@ class Applier:
         self._held: list[Ready] = []
         """Readys with the entries that were committed while this member was halted."""
         self._held_bytes = 0
+        self._recovered_index = self.raft.log.last_index
 
     def add(self, ready: Ready) -> None:
         """Process a `Ready` now, or queue it if earlier entries are still being applied."""
@@ -238,6 +224,8 @@ class Applier:
         if self._gate is not None and isinstance(self.halted, StandsBy):
             self._gate.hold(ready.committed)
             self._note_configurations(ready.committed)
+        if ready.committed[0].index <= self._recovered_index:
+            return  # These entries were loaded anyway, and would stop the member again at every start.
         self._held_bytes += ready.committed_bytes + _ENTRY_BYTES * len(ready.committed)
         if self.halted is not None and self._held_bytes > _HELD_BYTES_MAX:
             raise self.halted

@@ -10,7 +10,7 @@ Log and snapshot are written separately, so after a crash one may be ahead of th
 
 If the state machine is empty, or lacks entries that were removed from the log, it is restored from the
 snapshot. A log may have left out later entries too, to save memory. Those are applied from its files, before
-the core starts.
+the core starts. If they are for another build, the core gets them after all.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -28,7 +29,16 @@ from oarlock.machine import Command, InThread, Machine, TakesLong
 from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.machine.snapshots.cursor import Chunks
 from oarlock.raft import Configuration, Entry, HardState, Index, bootstrap
-from oarlock.raft.types import COMMAND, NOBODY, CompactedPrefix, Recovered, SkippedEntries, StoredSnapshot
+from oarlock.raft.types import (
+    COMMAND,
+    NOBODY,
+    CompactedPrefix,
+    Recovered,
+    SkippedEntries,
+    Snapshot,
+    StoredSnapshot,
+)
+from oarlock.runtime.gate import Gate
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
 from oarlock.runtime.proposals import TAG_BYTES, settle
 
@@ -83,38 +93,66 @@ async def recover(
     # An empty state machine is restored faster from the snapshot, even if the log has all entries.
     index = machine.applied_index
     if index < start.base.index or index == 0:
-        left_out = range(stored.snapshot.index + 1, start.base.index + 1)
-        index = max(stored.snapshot.index, start.base.index)
-        try:
-            await _install(snapshots, machine, stored.snapshot.index, in_thread)
-        except UnreadableSnapshot as error:
-            start = msgspec.structs.replace(start, unreadable=error)
-        else:
-            start = msgspec.structs.replace(
-                start, unreadable=await _replay(log, machine, left_out, in_thread)
-            )
+        return await _restore(log, snapshots, machine, start, stored.snapshot, in_thread)
     return msgspec.structs.replace(start, applied_index=index)
 
 
-async def _replay(log: Any, machine: Machine, wanted: range, in_thread: InThread) -> IncompatibleCode | None:
-    """Apply committed entries that are only on the disk. Return the error if the machine's code cannot."""
-    if not wanted:
-        return None
-    batches: Iterator[list[Entry]] = log.read_entries(wanted)
+async def _restore(
+    log: Any,
+    snapshots: SnapshotStorage | None,
+    machine: Machine,
+    start: InitialState,
+    snapshot: Snapshot,
+    in_thread: InThread,
+) -> InitialState:
+    """Install a snapshot, and apply the committed entries after it that are only on the disk."""
+    start = msgspec.structs.replace(start, applied_index=max(snapshot.index, start.base.index))
+    try:
+        await _install(snapshots, machine, snapshot.index, in_thread)
+    except UnreadableSnapshot as error:
+        return msgspec.structs.replace(start, unreadable=error)
+    if not (left_out := range(snapshot.index + 1, start.base.index + 1)):
+        return start
+    gate: Gate | None = getattr(machine, "gate", None)
+    try:
+        is_complete = await _replay(log.read_entries(left_out), machine, gate, in_thread)
+    except IncompatibleCode as error:
+        return msgspec.structs.replace(start, unreadable=error)
+    if is_complete and (gate is None or gate.has_own_state):
+        return start
+    # A member can only stand by before entries that the core has. And if it can write no snapshot, its
+    # followers may need every entry after this one.
+    entries = await in_thread(list, chain.from_iterable(log.read_entries(left_out)))
+    base = CompactedPrefix(snapshot.index, snapshot.term)
+    return InitialState(
+        start.hard_state, [*entries, *start.entries], base, start.snapshot, machine.applied_index
+    )
+
+
+async def _replay(
+    batches: Iterator[list[Entry]], machine: Machine, gate: Gate | None, in_thread: InThread
+) -> bool:
+    """Apply entries until the gate refuses one, and return whether it has admitted all of them."""
     while entries := await in_thread(next, batches, None):
-        commands = [
-            Command(each.index, each.term, each.data[TAG_BYTES:], None, each.time)
-            for each in entries
-            if each.kind is COMMAND
-        ]
-        try:
-            try:
-                machine.apply(commands, entries[-1].index)
-            except TakesLong as long:
-                await long.beside(in_thread)
-        except IncompatibleCode as error:
-            return error
-    return None
+        while entries:
+            count = len(entries) if gate is None else gate.admit(entries)
+            if not count:
+                return False
+            await _apply(machine, entries[:count], in_thread)
+            del entries[:count]
+    return True
+
+
+async def _apply(machine: Machine, entries: Sequence[Entry], in_thread: InThread) -> None:
+    commands = [
+        Command(each.index, each.term, each.data[TAG_BYTES:], None, each.time)
+        for each in entries
+        if each.kind is COMMAND
+    ]
+    try:
+        machine.apply(commands, entries[-1].index)
+    except TakesLong as long:
+        await long.beside(in_thread)
 
 
 async def _first_start(log: LogStorage, recovered: Recovered, initial: Configuration | None) -> InitialState:

@@ -23,7 +23,7 @@ _ENTRY_BYTES = 200
 
 
 class BuildGate:
-    """Follows the tenures in one member's log. Implements `oarlock.runtime.applier.Gate`.
+    """Follows the tenures in one member's log. Implements `oarlock.runtime.gate.Gate`.
 
     Args:
         own: This member's build, or "".

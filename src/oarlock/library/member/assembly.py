@@ -209,7 +209,6 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         # The core of a derived class keeps the entries after its snapshot, so it needs them at the start.
         backend = machine.adapter.backend
         rereads = backend.can_snapshot and not backend.is_derived and backend.stage is None
-        rereads &= not self.build  # A member can only stand by before entries that the core has.
         environment = Environment(
             log_options=lambda: {"rereads": rereads},
             make_transport=partial(self._make_transport, ssl_server, ssl_client),

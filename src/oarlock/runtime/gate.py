@@ -1,0 +1,28 @@
+"""`Gate`: lets a state machine decide which committed entries its member may apply."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from oarlock.raft.types import Entry
+
+
+class Gate(Protocol):
+    """The optional attribute `gate` of a state machine, which decides when its member stands by."""
+
+    @property
+    def reason(self) -> str: ...
+
+    @property
+    def may_snapshot(self) -> bool: ...
+
+    @property
+    def has_own_state(self) -> bool:
+        """Whether the member's build was in force with its present state. If not, it writes no snapshot."""
+
+    def admit(self, entries: Sequence[Entry]) -> int:
+        """Return how many entries to apply before asking again. With 0, the member stands by."""
+
+    def hold(self, entries: Sequence[Entry]) -> None:
+        """Note the entries that are committed while the member stands by."""

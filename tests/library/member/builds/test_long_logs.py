@@ -1,0 +1,122 @@
+"""A start after a crash, with more log than a member wants to keep in memory."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import oarlock
+from oarlock.library.member import safeguards
+from oarlock.library.member.admin_requests import send_request
+from oarlock.runtime import applier
+from oarlock.storage import entry_cache
+from tests.library.member.builds import test_deployment
+from tests.polling import PATIENCE, until
+
+pytestmark = pytest.mark.slow
+shops = test_deployment.shops
+
+SALES = 200
+
+
+class Till(oarlock.SqliteMachine):
+    schema = "create table sales (build text)"
+
+    @oarlock.command
+    def sell(self) -> None:
+        self.db.execute("insert into sales values (?)", (type(self).__name__,))
+
+    @oarlock.query
+    def sold(self) -> dict[str, int]:
+        return dict(self.db.execute("select build, count(*) from sales group by build"))
+
+
+class NewTill(Till):
+    pass
+
+
+@pytest.fixture(autouse=True)
+def little_memory(monkeypatch):
+    monkeypatch.setattr(entry_cache, "BYTES_KEPT", 500)
+    monkeypatch.setattr(applier, "_HELD_BYTES_MAX", 100 * SALES)
+    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)  # A snapshot in a pause would cover the log.
+
+
+async def sell(shops):
+    async with await shops["a"].session() as session:
+        for _ in range(SALES):
+            await session.submit(Till.sell)
+    for each in shops.values():
+        await each.query(Till.sold)
+
+
+async def crash(shops, names):
+    for name in names:
+        shops[name]._access.running().fail(oarlock.StorageError("the disk has failed"))
+    await shops.stop(names)
+
+
+async def until_it_waits_for_the_old_build(replica):
+    await until(lambda: replica.failed.done() or "'Till' has to run once more" in replica.health().reason)
+    assert not replica.failed.done()
+
+
+@pytest.mark.parametrize("before", [Till, NewTill])
+async def test_the_build_in_force_replays_its_log_from_the_files(shops, before):
+    await shops.start("a", before)
+    await shops.deploy("a", Till)  # The log after the snapshot begins with a new tenure.
+    await sell(shops)
+    await crash(shops, "a")
+    await shops.start("a", Till)
+    status = shops["a"].status()
+    assert status.first_index > status.snapshot.index + SALES // 2
+    assert await shops["a"].query(Till.sold) == {"Till": SALES}
+    await shops.deploy("a", NewTill)
+    assert await shops["a"].query(Till.sold) == {"Till": SALES}
+
+
+@pytest.mark.parametrize("build", ["NewTill", None])
+async def test_another_build_stands_by_and_takes_over_from_the_others(shops, build):
+    await shops.start("abc", Till)
+    await shops["a"].snapshot()
+    await sell(shops)
+    await crash(shops, "a")
+    await shops.start("a", NewTill, build=build)
+    assert await shops["a"].query(Till.sold) == {"Till": SALES}
+    await shops.deploy("bc", NewTill, build=build)
+    assert await shops["a"].query(Till.sold) == {"Till": SALES}
+
+
+async def test_an_operator_can_accept_a_build_that_stands_by_before_a_long_log(shops):
+    await shops.start("a", Till)
+    await shops["a"].snapshot()
+    await sell(shops)
+    await crash(shops, "a")
+    await shops.start("a", NewTill, waits=False)
+    await until_it_waits_for_the_old_build(shops["a"])
+    await asyncio.to_thread(send_request, shops.directory / "a", "accept", PATIENCE)
+    assert await shops["a"].query(Till.sold) == {"NewTill": SALES}
+
+
+async def test_a_member_that_can_write_no_snapshot_keeps_the_log_for_its_followers(shops):
+    await shops.start("a", Till)
+    index = await shops["a"].snapshot()
+    for _ in range(20):  # Any build may apply these entries.
+        async with shops["a"].lock("till"):
+            pass
+    await shops["a"].submit(Till.sell)
+    await crash(shops, "a")
+    await shops.start("a", NewTill, waits=False)
+    await until_it_waits_for_the_old_build(shops["a"])
+    assert shops["a"].status().first_index <= index + 1
+
+
+async def test_a_member_that_stands_by_still_stops_when_new_entries_exceed_its_limit(shops):
+    await shops.start("abc", Till)
+    await shops.deploy("c", NewTill)
+    async with await shops["a"].session() as session:
+        for _ in range(SALES):
+            await session.submit(Till.sell)
+    await until(shops["c"].failed.done)
+    assert "stands by" in str(shops["c"].failed.result())
