@@ -13,6 +13,7 @@ from oarlock.raft import Configuration, Member, Raft
 from oarlock.runtime.addresses import PeerAddresses
 from oarlock.runtime.out_of_band import out_of_band_group
 from oarlock.runtime.ports import Transport
+from oarlock.runtime.replacement import add_replacement
 
 TIMEOUT = 0.5
 GROUP = 7
@@ -80,6 +81,27 @@ async def test_a_moved_member_uses_only_the_given_addresses_until_its_move_is_co
     world.committed_configuration = world.configuration
     world.addresses.update()
     assert world.told[3] == ("http://h3:1",)
+
+
+@pytest.mark.parametrize(
+    ("found_at", "has_replacement", "dialed_at"),
+    [
+        (["http://new:1"], True, ("http://new:1",)),
+        (["http://new:1"], False, ()),
+        (["http://elsewhere:1"], True, ()),
+        ([], True, ()),
+    ],
+)
+async def test_a_lost_voter_is_only_dialed_if_it_was_found_at_the_address_of_its_replacement(
+    found_at: list[str], has_replacement: bool, dialed_at: tuple[str, ...]
+) -> None:
+    change = add_replacement(configuration(1, 2, 3), member(3, "http://new:1"), successor=4)
+    learners = change.add if has_replacement else ()
+    members = (member(1), member(2), *change.update, *learners)
+    world = World(configuration(1, 2, 3, learners=tuple(each.id for each in learners), members=members))
+    world.addresses.locate([member(3, url) for url in found_at])
+    world.addresses.update()
+    assert world.told[3] == dialed_at
 
 
 async def test_without_a_log_only_the_given_addresses_are_used() -> None:

@@ -52,7 +52,7 @@ def predecessors(configuration: Configuration, member_id: NodeId) -> list[NodeId
     """Return a member's old IDs that are still in the configuration."""
     member = configuration.member(member_id)
     lost = filter(is_lost_voter, configuration.members)
-    return [voter.id for voter in lost if member and voter.name == _lost_voter_name(member.name, voter.id)]
+    return [voter.id for voter in lost if member and former_name(voter) == member.name]
 
 
 def is_lost_voter(voter: Member) -> bool:
