@@ -18,6 +18,8 @@ from oarlock.library.consistency import checked_machine
 from oarlock.library.consistency.past import Past
 from oarlock.library.member.features import Features
 from oarlock.machine import MachineAdapter
+from oarlock.machine.built_in.tenure import BEGIN_TENURE
+from oarlock.machine.versions import SWITCH
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import Replica
 from tests.library import test_past
@@ -159,29 +161,39 @@ def test_markers_and_the_indexes_of_events_also_work_after_a_restore(
         assert "from before the restore" in cli("inspect", data, "--until", taken_back, code=2)
 
 
-@pytest.mark.parametrize("build", [None, "new"])
+class UpgradedStore(Store, version=2):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("kind", "build", "logged"),
+    [(Store, None, ""), (Store, "new", BEGIN_TENURE), (UpgradedStore, None, SWITCH)],
+    ids=["no-op", "tenure", "version"],
+)
 def test_a_lost_index_is_refused_before_the_restored_cluster_has_begun_its_epoch(
-    tmp_path: Path, url: str, monkeypatch: pytest.MonkeyPatch, build: str | None
+    tmp_path: Path, url: str, monkeypatch: pytest.MonkeyPatch, kind: Any, build: str | None, logged: str
 ) -> None:
     backup, place = tmp_path / "backup", {"name": "a", "initial_cluster": {"a": url}}
 
-    def start(directory: str, build: str | None) -> Any:
+    def start(kind: Any, directory: str, build: str | None) -> Any:
         if backup.exists():
             oarlock.restore(backup, tmp_path / directory, **place)
-        return Replica(Store(), data_dir=tmp_path / directory, build=build, request_timeout=PATIENCE, **place)
+        return Replica(kind(), data_dir=tmp_path / directory, build=build, request_timeout=PATIENCE, **place)
 
     def has_reused_the_index() -> None:
-        assert Past(tmp_path / "third").recorded.last > end
+        past = Past(tmp_path / "third")
+        applied = [each for each in past.entries(end) if each.index <= past.recorded.last]
+        assert any(logged.encode() in each.data for each in applied)
 
     for directory in ("first", "second"):
-        with start(directory, build and "old") as replica:
+        with start(Store, directory, build and "old") as replica:
             replica.submit(Store.wipe, "")
             end = replica.backup(backup)
             add(replica, 1)
             lost = replica.epoch + end + 1
     assert oarlock.replay(Store(), tmp_path / "second", until=lost).index == end + 1
     monkeypatch.setattr(Features, "_begin_epoch", lambda *_: asyncio.Event().wait())
-    with start("third", build):  # With a build, the member also logs tenures, which are commands.
+    with start(kind, "third", build):
         insist(has_reused_the_index)
     with pytest.raises(oarlock.UsageError, match="from before the restore"):
         rows_at(tmp_path / "third", lost)
