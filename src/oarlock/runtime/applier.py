@@ -56,7 +56,7 @@ _log = logging.getLogger("oarlock.runtime")
 _SPACE_SECONDS = 1.0
 """Retry interval while the disk is full."""
 _HELD_BYTES_MAX = 256 << 20
-"""Memory limit for the new entries that a halted member holds. The member stops beyond this limit."""
+"""Memory limit for a halted member's unapplied entries. The member stops when it exceeds this limit."""
 _ENTRY_BYTES = 200
 """Approximate memory overhead of an entry."""
 
@@ -224,8 +224,8 @@ class Applier:
         if self._gate is not None and isinstance(self.halted, StandsBy):
             self._gate.hold(ready.committed)
             self._note_configurations(ready.committed)
-        if ready.committed[0].index <= self._recovered_index:
-            return  # These entries were loaded anyway, and would stop the member again at every start.
+            if ready.committed[0].index <= self._recovered_index:
+                return  # These entries were loaded anyway, and would stop the member again at every start.
         self._held_bytes += ready.committed_bytes + _ENTRY_BYTES * len(ready.committed)
         if self.halted is not None and self._held_bytes > _HELD_BYTES_MAX:
             raise self.halted

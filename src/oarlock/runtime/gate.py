@@ -17,10 +17,6 @@ class Gate(Protocol):
     @property
     def may_snapshot(self) -> bool: ...
 
-    @property
-    def has_own_state(self) -> bool:
-        """Whether the member's build was in force with its present state. If not, it writes no snapshot."""
-
     def admit(self, entries: Sequence[Entry]) -> int:
         """Return how many entries to apply before asking again. With 0, the member stands by."""
 

@@ -10,7 +10,8 @@ Log and snapshot are written separately, so after a crash one may be ahead of th
 
 If the state machine is empty, or lacks entries that were removed from the log, it is restored from the
 snapshot. A log may have left out later entries too, to save memory. Those are applied from its files, before
-the core starts. If they are for another build, the core gets them after all.
+the core starts. The core gets them after all if they are for another build, or if the member may not write a
+snapshot yet.
 """
 
 from __future__ import annotations
@@ -118,7 +119,7 @@ async def _restore(
         is_complete = await _replay(log.read_entries(left_out), machine, gate, in_thread)
     except IncompatibleCode as error:
         return msgspec.structs.replace(start, unreadable=error)
-    if is_complete and (gate is None or gate.has_own_state):
+    if is_complete and (gate is None or gate.may_snapshot):
         return start
     # A member can only stand by before entries that the core has. And if it can write no snapshot, its
     # followers may need every entry after this one.

@@ -9,6 +9,7 @@ import pytest
 import oarlock
 from oarlock.library.member import safeguards
 from oarlock.library.member.admin_requests import send_request
+from oarlock.library.member.builds.deployment import Deployment
 from oarlock.runtime import applier
 from oarlock.storage import entry_cache
 from tests.library.member.builds import test_deployment
@@ -34,6 +35,15 @@ class Till(oarlock.SqliteMachine):
 
 class NewTill(Till):
     pass
+
+
+class ExtendedTill(Till):
+    @oarlock.command
+    def clear(self) -> None:
+        self.db.execute("delete from sales")
+
+
+ExtendedTill.__name__ = "Till"  # Its replay has to write the same rows.
 
 
 @pytest.fixture(autouse=True)
@@ -110,6 +120,32 @@ async def test_a_member_that_can_write_no_snapshot_keeps_the_log_for_its_followe
     await shops.start("a", NewTill, waits=False)
     await until_it_waits_for_the_old_build(shops["a"])
     assert shops["a"].status().first_index <= index + 1
+
+
+@pytest.mark.parametrize(("before", "after"), [("same", "same"), (None, "first"), (None, None)])
+async def test_a_leader_serves_the_follower_that_it_needs_to_verify_its_replay(shops, before, after):
+    await shops.start("abc", Till, build=before)
+    await shops["a"].snapshot()
+    await shops.stop("c")
+    await sell(shops)
+    await crash(shops, "ab")
+    await shops.start("ac", ExtendedTill, build=after)
+    assert await shops["c"].query(Till.sold) == {"Till": SALES}
+
+
+async def test_a_replay_ends_where_another_build_was_adopted(shops, monkeypatch):
+    await shops.start("a", Till, build=None)
+    await shops["a"].submit(Till.sell)
+    monkeypatch.setattr(Deployment, "_write_snapshot", lambda _: asyncio.sleep(0))  # The crash comes first.
+    await shops.deploy("a", Till)
+    await until(lambda: shops["a"].status().machine.build.in_force == "Till")
+    await sell(shops)
+    await crash(shops, "a")
+    await shops.start("a", Till, build="other", waits=False)
+    await until_it_waits_for_the_old_build(shops["a"])
+    assert shops["a"].status().applied_index < SALES // 2
+    await shops.deploy("a", Till)
+    assert await shops["a"].query(Till.sold) == {"Till": SALES + 1}
 
 
 async def test_a_member_that_stands_by_still_stops_when_new_entries_exceed_its_limit(shops):
