@@ -42,6 +42,15 @@ def test_a_lost_voter_gets_no_address():
     assert not wanted_changes(EntryFacts(1, cluster, 9, claimed_urls=("http://x:1",)))
 
 
+def test_a_lost_voter_takes_its_slot_back_only_if_it_now_runs_at_its_replacement_s_address():
+    cluster = replace(CLUSTER, members=(Member(1, "b (data lost, 1)"), B))
+    facts, elsewhere = EntryFacts(1, cluster, 9), ("http://x:1",)
+    change = Change(remove=(2,), update=(Member(2, ""), replace(B, id=1)), expected_index=9)
+    for urls in ({"first_urls": B.peer_urls}, {"first_urls": elsewhere, "claimed_urls": B.peer_urls}):
+        assert wanted_changes(facts._replace(**urls)) == {Purpose.REPLACE: change}
+    assert not wanted_changes(facts._replace(first_urls=B.peer_urls, claimed_urls=elsewhere))
+
+
 def test_a_lost_voter_whose_replacement_is_gone_takes_its_name_back():
     cluster = replace(CLUSTER, members=(Member(1, "a (data lost, 1)"), B))
     assert not wanted_changes(EntryFacts(1, cluster, 9))

@@ -56,7 +56,7 @@ class EntryFacts(NamedTuple):
     """Whether it has applied that configuration. It stores entries before it applies them, so a member whose
     name is published has had data."""
     first_urls: tuple[str, ...] = ()
-    """Its peer URLs at its start: see `complete_replacement`."""
+    """Its peer URLs at its start, according to its log. They are out of date if it has `claimed_urls`."""
     unpublished: MemberAttributes | None = None
     claimed_urls: tuple[str, ...] = ()
     """Its new peer URLs, once a survey has shown that it is no copy."""
@@ -74,7 +74,7 @@ def wanted_changes(facts: EntryFacts) -> dict[Purpose, Change]:
         return {}
     wanted = {Purpose.MOVE: _move(facts, entry)}
     if facts.is_applied:
-        wanted[Purpose.REPLACE] = complete_replacement(configuration, facts.own, facts.first_urls)
+        wanted[Purpose.REPLACE] = _replacement(facts)
         wanted[Purpose.PUBLISH] = _publication(entry, facts.unpublished)
     if has_free_seat(configuration, facts.own, facts.max_voters):
         wanted[Purpose.PROMOTE] = Change(promote=(facts.own,))
@@ -103,6 +103,11 @@ def _move(facts: EntryFacts, entry: Member) -> Change | None:
     if facts.listed:
         return move(facts.configuration, facts.own, facts.listed, lambda peer: peer in facts.connected)
     return None
+
+
+def _replacement(facts: EntryFacts) -> Change | None:
+    # The peers let a former volume keep its ID because of where it runs now, not where its log has it.
+    return complete_replacement(facts.configuration, facts.own, facts.claimed_urls or facts.first_urls)
 
 
 def _publication(entry: Member, attributes: MemberAttributes | None) -> Change | None:
@@ -160,7 +165,7 @@ class OwnEntry:
         # Until the last step is committed, a majority may still have to do without this member.
         committed = self._raft.committed_configuration
         is_unfinished = own in committed.joining or bool(predecessors(committed, own))
-        is_replacing = complete_replacement(configuration, own, self._first_urls) is not None
+        is_replacing = _replacement(self._facts()) is not None
         return AWAITS_VOTE if is_joining or is_unfinished or is_replacing else ""
 
     async def run(self) -> None:

@@ -79,7 +79,7 @@ def complete_replacement(
     replacement restores the old ID.
 
     Args:
-        peer_urls: the member's own peer URLs when it started. If the replacement has different URLs, the
+        peer_urls: the peer URLs at which the member runs. If the replacement has different URLs, the
             member has moved to another machine, and the old machine must not interfere.
 
     Returns:
