@@ -71,10 +71,16 @@ def test_a_leader_acts_only_on_members_that_are_down():
     assert healing_changes(FACTS._replace(gone=[4])) == [Eviction(remove=(4,), expected_index=9)]
 
 
-def test_a_lost_voter_keeps_its_slot_for_a_while_and_never_returns():
-    cluster = with_lost_voter("x")
-    assert healing_changes(FACTS._replace(configuration=cluster, exited=[3])) == []
-    assert type(eviction(cluster, [3], 2)) is Change
+def test_a_lost_voter_keeps_its_slot_for_a_while():
+    assert healing_changes(FACTS._replace(configuration=with_lost_voter("x"), exited=[3])) == []
+
+
+def test_a_lost_voter_that_was_silent_may_return_unless_its_replacement_has_its_name():
+    for name, obstacle in (("x", ""), ("n4", "another member has its name")):
+        cluster = with_lost_voter(name)
+        after = planned(cluster, eviction(cluster, [3], 2), lambda learner: True)
+        assert 3 not in after.ids
+        assert obstacle_to_return(after, Presence(Member(3, name))) == obstacle
 
 
 def test_a_founder_that_remembers_a_removal_evicts_its_last_learner():

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock.node import discovery, healing, parting, planning
+from oarlock.runtime.replacement import is_lost_voter
 from oarlock.sim.engine.fleet import Fleet
 from oarlock.sim.engine.orchestrator import Orchestrator
 from oarlock.sim.plan import FLEET, Fault, Operation, Parameters, Plan, draw
@@ -61,13 +62,44 @@ def test_a_former_volume_that_is_let_back_in_gets_its_whole_entry(seed):
     assert report.passed, report.failure
 
 
-def test_a_former_volume_at_its_successor_s_new_address_outlasts_that_successor_s_eviction():
-    plan = draw(9520970)
-    first = plan.faults[0]  # The next operation would replace the member before the eviction.
-    assert first.kind == "former_volume"
-    with quiet():
-        report = Simulation(replace(plan, faults=(first,))).run()
-    assert report.passed, report.failure
+def interrupt_replacement(orchestrator, fleet):
+    """Begin to replace a voter at a new address, and mount its former volume. Return it and that ID."""
+    container = voters_of(fleet)[1]
+    container.kill()
+    former_id, volume, former_host = container.id, container.disk.files.copy(), container.host
+    container.lose_data()
+    while container.host is former_host:
+        fleet.place([container])
+    container.start()
+    orchestrator._run_until(lambda: container.id not in (0, former_id), 60.0)
+    container.kill()
+    container.mount(volume, former_id)
+    assert is_lost_voter(fleet.configuration().member(former_id))
+    return container, former_id
+
+
+def test_a_former_volume_at_its_successor_s_new_address_has_its_slot_back_once_it_is_healthy():
+    def script(orchestrator, fleet):
+        container, former_id = interrupt_replacement(orchestrator, fleet)
+        container.start()
+        orchestrator._run_until(lambda: not container.problem(), 20.0)
+        configuration = container.runtime.configuration
+        assert configuration.member(former_id).name == container.name
+        assert former_id in configuration.voters
+        assert not configuration.learners
+
+    play(script)
+
+
+def test_a_former_volume_returns_after_it_and_its_successor_were_evicted():
+    def script(orchestrator, fleet):
+        container, former_id = interrupt_replacement(orchestrator, fleet)
+        orchestrator.until(lambda: "they are listed" if len(fleet.configuration().ids) > 3 else "")
+        container.start()
+        orchestrator.settle()
+        assert container.id == former_id
+
+    play(script, members=4)
 
 
 def test_the_seeds_draw_every_operation():

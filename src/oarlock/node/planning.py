@@ -96,14 +96,15 @@ def _is_as_durable(other: Presence, own: Presence) -> bool:
     return other.has_disk or not own.has_disk
 
 
-def eviction(configuration: Configuration, gone: Collection[NodeId], voters: int) -> Change | None:
+def eviction(configuration: Configuration, gone: Collection[NodeId], voters: int) -> Eviction | None:
     """Return the change that drops one member that is gone, and leaves at least this many voters."""
     if len(configuration.ids) <= 2 and not configuration.removed:
         return None  # The leader would look as if it had always been alone, and yield to a caller.
     for member in configuration.members:
         is_spare = member.id in configuration.learners or len(configuration.voters) > voters
         if member.id in gone and is_spare:
-            return Change(remove=(member.id,)) if is_lost_voter(member) else Eviction(remove=(member.id,))
+            # This includes a lost voter, which may have returned with its data before it fell silent.
+            return Eviction(remove=(member.id,))
     return None
 
 
