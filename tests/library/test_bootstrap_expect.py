@@ -14,7 +14,7 @@ import oarlock
 from oarlock.library.identity import BootstrapArguments
 from oarlock.node import healing, lobby, node, parting, planning
 from oarlock.node.instance import MemberInstance
-from oarlock.runtime import recovery
+from oarlock.runtime import own_entry, recovery
 from tests.library.fleet import Counter, fleet_in
 from tests.polling import PATIENCE, until
 
@@ -360,6 +360,25 @@ async def test_a_former_volume_whose_successor_was_evicted_names_the_way_back(
     async with asyncio.timeout(PATIENCE), fleet.make("c"):
         await until(lambda: "start it with an empty data directory" in caplog.text)
     await fleet.start("c", data_dir=tmp_path / "empty")
+    assert await fleet["c"].query(Counter.read) == 7
+
+
+async def test_a_former_volume_takes_its_slot_back_however_its_address_is_spelled(fleet, tmp_path):
+    await fleet.start("abc")
+    await fleet["c"].submit(Counter.add, 7)
+    await fleet.until_healthy()
+    former_id = fleet.id_of("c")
+    await fleet.stop("c")
+    fleet.places = {"c": "x"}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(own_entry, "complete_replacement", lambda *_: None)
+        await fleet.start("c", data_dir=tmp_path / "successor")
+        await fleet.stop("c")
+    await until(lambda: len(fleet["a"].members) == 4)
+    await fleet.start("c", peer_url=fleet.url("x") + "/")
+    await until(lambda: names(fleet["a"]) == "abc")
+    assert fleet.id_of("c") == former_id
+    assert (await fleet["a"]._access.configuration()).removed, "its successor was only evicted"
     assert await fleet["c"].query(Counter.read) == 7
 
 

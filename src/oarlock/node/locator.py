@@ -224,7 +224,8 @@ class Locator:
         return is_replaced(runtime.committed_configuration, caller, is_current=is_current)
 
     def _claimed_urls(self) -> tuple[str, ...]:
-        return self._settings.peer_urls if self._is_only_one and self._has_unrecorded_address() else ()
+        is_claimed = self._is_only_one and self._has_unrecorded_address()
+        return tuple(map(canonical, self._settings.peer_urls)) if is_claimed else ()
 
     def _presence(self) -> Presence:
         history, removed = self._history.current(), self._runtime.committed_configuration.removed
