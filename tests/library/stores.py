@@ -56,6 +56,14 @@ class StoreWithPrices(Store):
         self.rows[key] = self.prices[key]
 
 
+class StoreWithSharedList(Store):
+    notes: list[int] = []  # noqa: RUF012
+
+    @oarlock.command
+    def note(self, key: int) -> None:
+        self.notes.append(key)
+
+
 class StoreWithClock(Store):
     @oarlock.command
     def note(self, key: int) -> None:

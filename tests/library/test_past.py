@@ -24,7 +24,14 @@ from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import space
 from oarlock.sync import Replica, connect
 from tests.crash_images import copy_running
-from tests.library.stores import Store, StoreWithClock, StoreWithFee, StoreWithMore, StoreWithPrices
+from tests.library.stores import (
+    Store,
+    StoreWithClock,
+    StoreWithFee,
+    StoreWithMore,
+    StoreWithPrices,
+    StoreWithSharedList,
+)
 from tests.older_release import RELEASE_0_5, environment_of
 from tests.polling import PATIENCE, insist
 
@@ -156,6 +163,19 @@ def test_named_structures_need_no_class(member: Make, cli: Cli, data: Path, tmp_
     [index] = re.findall(r"(\d+):.* transaction\(\[dict_pop\(", cli("inspect", data, "--command=dict_pop"))
     assert re.search(r"'accounts' +\| +dict +\| +1 ", cli("inspect", data, "--state", int(index) - 1))
     cli("replica", "backup", data, tmp_path / "backup", "--until", int(index) - 1)
+
+
+def test_the_tools_say_why_a_class_has_no_snapshots(
+    member: Make, cli: Cli, data: Path, tmp_path: Path
+) -> None:
+    with member(StoreWithSharedList()) as replica:
+        replica.submit(Store.add, 0, 100)
+        index = replica.status().applied_index
+    machine, cause = f"{CLASS}WithSharedList", "because the value of notes belongs to the class"
+    shown = cli("inspect", data, "--state", index, machine)
+    assert "rows = {0: 100}" in shown
+    assert re.search(f"may not be the whole state: .*{cause}", shown)
+    assert cause in cli("replica", "backup", data, tmp_path / "backup", "--until", index, machine, code=2)
 
 
 def test_the_class_that_the_member_runs_is_accepted_but_gives_no_other_past(member: Make, data: Path) -> None:

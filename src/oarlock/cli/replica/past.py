@@ -152,7 +152,7 @@ class MemberPast:
         """Write the state at an index to a backup."""
         position = self._past.state_at(adapter := self._new_adapter(), until).position
         if not adapter.can_snapshot:
-            raise UsageError(f"{adapter.commands.label} has no snapshots, so it cannot be backed up")
+            raise UsageError(f"cannot write a backup: {_lack_of_snapshots(adapter)}")
         try:
             with closing(adapter.capture()) as capture:
                 write_backup(file, position, capture.chunks())
@@ -176,6 +176,10 @@ class MemberPast:
         else:
             for name, value in _contents(machine).items():
                 click.echo(f"{name} = {pformat(value, width=_WIDTH, compact=True, sort_dicts=False)}")
+            if adapter.backend.no_snapshots:
+                click.echo(
+                    f"Warning: this may not be the whole state: {_lack_of_snapshots(adapter)}", err=True
+                )
 
     def show_reach(self) -> None:
         past = self._past
@@ -295,6 +299,11 @@ class MemberPast:
             except (IncompatibleCode, StorageError) as error:
                 click.echo(f"Warning: some outcomes are unknown: {error}", err=True)
         return found
+
+
+def _lack_of_snapshots(adapter: MachineAdapter) -> str:
+    why = adapter.backend.no_snapshots
+    return f"{adapter.commands.label} has no snapshots" + (f", because {why}" if why else "")
 
 
 def _steps_in(value: Any) -> list[Call]:
