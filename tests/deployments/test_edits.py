@@ -191,8 +191,6 @@ async def test_members_follow_however_often_the_quarantine_has_failed(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(replica_check, "_FOLLOW_PAUSE_MAX", 0.1)
-    # One result outvotes b. As a suspect, it might take a's state before the others can follow it.
-    monkeypatch.setattr(ReplicaCheck, "_suspect", lambda *_: None)
     with monkeypatch.context() as patch:
         stop_comparing(patch)
         await split(fleet, Counter, Doubled)
