@@ -82,7 +82,7 @@ def test_a_former_volume_at_its_successor_s_new_address_has_its_slot_back_once_i
     def script(orchestrator, fleet):
         container, former_id = interrupt_replacement(orchestrator, fleet)
         container.start()
-        orchestrator._run_until(lambda: not container.problem(), 20.0)
+        assert orchestrator._run_until(lambda: not container.problem(), 20.0)
         configuration = container.runtime.configuration
         assert configuration.member(former_id).name == container.name
         assert former_id in configuration.voters
