@@ -93,6 +93,36 @@ def test_a_worker_in_a_greenlet_wakes_the_background_loop(tmp_path: Path) -> Non
     assert output_of(GEVENT + GREEN_WORKER, tmp_path) == ["True"]
 
 
+GREEN_EXIT = """
+import asyncio, atexit
+
+atexit.register(lambda: print(post(lambda: asyncio.sleep(0)).wait(30)))  # It runs after Oarlock's handler.
+
+from oarlock.host.concurrency.background import post
+
+class SlowToFinalize:
+    def __del__(self, sleep=monkey.get_original("time", "sleep")):
+        sleep(0.1)
+
+async def keep_waking():
+    while True:
+        await asyncio.sleep(0)
+
+slow = SlowToFinalize()
+post(keep_waking)
+"""
+
+
+def test_a_program_under_gevent_exits_cleanly_while_the_background_loop_is_busy(tmp_path: Path) -> None:
+    for _ in range(3):  # The thread is not in gevent's hub at every moment.
+        assert output_of(GEVENT + GREEN_EXIT, tmp_path) == ["True"]
+
+
+def test_the_background_loop_resumes_if_the_host_runs_the_exit_handlers_early(tmp_path: Path) -> None:
+    program = GREEN_WORKER + "import atexit; atexit._run_exitfuncs()" + GREEN_WORKER
+    assert output_of(GEVENT + program, tmp_path) == ["True", "True"]
+
+
 FORK_IN_C = """
 import ctypes, os, signal, sys
 from oarlock.sync import Client

@@ -20,7 +20,7 @@ from typing import Any, TypeVar, TypeVarTuple
 
 from oarlock.errors import UsageError
 from oarlock.host.clock import monotonic
-from oarlock.host.concurrency.threads import CrossThreadCall, start_thread, unpatched
+from oarlock.host.concurrency.threads import CrossThreadCall, has_greenlets, start_thread, unpatched
 from oarlock.host.forks import close_inherited
 
 R = TypeVar("R")
@@ -29,6 +29,8 @@ Ts = TypeVarTuple("Ts")
 EXIT_SECONDS = 3.0
 """Timeout for releasing locks and closing replicas that are still in use at exit."""
 _longer_exits: set[float] = set()
+_PAUSE_SECONDS = 1.0
+"""How long the loop pauses after the exit handlers. Python begins to finalize as soon as they have ended."""
 
 _log = logging.getLogger("oarlock.sync")
 
@@ -83,6 +85,21 @@ class _Background:
             if self._loop is None:
                 self._loop = _start()
             return self._loop
+
+    def pause(self) -> None:
+        """Return once the thread sleeps in its main greenlet, or has been too busy to get there."""
+        if self._loop is None:
+            return
+        sleep = unpatched("time", "sleep")
+        pausing = unpatched("_thread", "allocate_lock")()
+        pausing.acquire()
+
+        def pause() -> None:
+            pausing.release()
+            sleep(_PAUSE_SECONDS)
+
+        self._loop.call_soon_threadsafe(pause)
+        pausing.acquire(timeout=EXIT_SECONDS)
 
     def silence(self) -> None:
         """Suppress warnings about unfinished tasks, which a forked child inherits from its parent."""
@@ -189,7 +206,28 @@ def _clean_up() -> None:
         post(clean_up).wait(max(_longer_exits, default=EXIT_SECONDS))
 
 
-atexit.register(_clean_up)
+class _ExitHandler:
+    """Cleans up at exit, and under gevent pauses the background thread after the last exit handler.
+
+    Python ends a daemon thread that wakes during finalization with `pthread_exit`. In any greenlet but the
+    thread's main one, such as gevent's hub, that runs greenlet's destructors without the GIL, and crashes the
+    process. Later exit handlers may still use the loop, so the pause begins when `atexit` drops its handlers.
+    It ends by itself, because a host such as uWSGI runs the handlers early.
+    """
+
+    def __init__(self) -> None:
+        self._has_run = False
+
+    def __call__(self) -> None:
+        self._has_run = True
+        _clean_up()
+
+    def __del__(self) -> None:
+        if self._has_run and has_greenlets():
+            _here().pause()
+
+
+atexit.register(_ExitHandler())
 if hasattr(os, "register_at_fork"):  # Windows has no fork
     os.register_at_fork(after_in_child=_here)
 if (3, 12) <= sys.version_info < (3, 12, 2):  # these cannot start threads after the main thread exits
