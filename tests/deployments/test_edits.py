@@ -39,6 +39,8 @@ class Doubled(Counter):
 async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fleet]:
     for name in ("INTERVAL", "STATE_INTERVAL", "_STATE_SHARE"):
         monkeypatch.setattr(replica_check, name, 0.1)
+    # With such short intervals, a pause of this process would let a suspicion expire before any comparison.
+    monkeypatch.setattr(replica_check, "_VERDICT_ROUNDS", 10_000)
     monkeypatch.setattr(repair, "KEPT_MAX", KEPT)
     monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
     async with fleet_in(tmp_path) as fleet:
@@ -72,6 +74,11 @@ async def common_value(fleet: Fleet) -> int:
         return first
 
     return await comes_true(claims, oarlock.Busy)
+
+
+def is_suspect(member: oarlock.Replica) -> bool:
+    difference = member.status().difference
+    return difference is not None and difference.wrong
 
 
 def stop_comparing(patch: pytest.MonkeyPatch) -> None:
@@ -201,6 +208,51 @@ async def test_members_follow_however_often_the_quarantine_has_failed(
     for each in obstacles:
         each.unlink()
     assert await common_value(fleet) == 5
+
+
+class Gauged(Doubled):
+    @oarlock.command
+    def exceeds(self, limit: int) -> bool:
+        return self.value > limit
+
+
+async def test_a_suspect_member_is_cleared_if_its_state_ends_the_deployment(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    with monkeypatch.context() as states:
+        states.setattr(ReplicaCheck, "_request_if_due", lambda self: None)
+        with monkeypatch.context() as patch:
+            stop_comparing(patch)
+            await split(fleet, Counter, Gauged)
+
+        async def outvote() -> None:
+            assert await fleet["b"].submit(Gauged.exceeds, 4)
+            assert is_suspect(fleet["b"])
+
+        await comes_true(outvote, oarlock.WrongVersion)
+    assert await common_value(fleet) == 5
+    assert not quarantined(tmp_path / "b")
+
+
+async def test_results_do_not_outvote_the_state_that_ends_the_deployment(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(replica_check, "_FOLLOW_PAUSE_MAX", 0.1)
+    with monkeypatch.context() as patch:
+        stop_comparing(patch)
+        await split(fleet, Counter, Gauged)
+    for name in "ac":
+        (tmp_path / name / "contradicted").touch()
+    await until(lambda: caplog.text.count("because quarantine failed") > 4)
+    # No further comparison of the states could clear b.
+    monkeypatch.setattr(ReplicaCheck, "_request_if_due", lambda self: None)
+
+    async def outvote() -> None:
+        assert await fleet["b"].submit(Gauged.exceeds, 4)
+        assert sum("differ" in each and "exceeds" in each for each in caplog.messages) >= 3
+
+    await comes_true(outvote, oarlock.WrongVersion)
+    assert not is_suspect(fleet["b"])
 
 
 class Erratic(Counter):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 from itertools import product
 
 import pytest
@@ -202,17 +203,26 @@ def test_a_member_with_another_class_is_not_followed() -> None:
     assert follows((10, 20, 30), schemas=(7, 0, 0)) == 2
 
 
-def final_sources(
-    values: tuple[int, ...], since: tuple[int, ...], *, is_unsettled: bool = True, may_differ: bool = True
-) -> list[int | None]:
-    """Return whom each voter follows after a deployment."""
+def after_deployment(
+    rule,
+    values: tuple[int, ...],
+    since: tuple[int, ...],
+    *,
+    is_unsettled: bool = True,
+    may_differ: bool = True,
+) -> list:
+    """Return what a rule says about each voter after a deployment."""
     latest = {
         each: StateChecksums(50, {"|total": value}, deployed=Deployed(index, is_unsettled, may_differ))
         for each, (value, index) in enumerate(zip(values, since, strict=True), 1)
     }
     stated = {each: parse_sums(message.sums) for each, message in latest.items()}
     voters = Configuration(voters=tuple(latest))
-    return [rules.final_source(voters, each, stated, [parse_key("|total")], latest) for each in latest]
+    return [rule(voters, each, stated, [parse_key("|total")], latest) for each in latest]
+
+
+final_sources = partial(after_deployment, rules.final_source)
+final_states = partial(after_deployment, rules.has_final_state)
 
 
 def test_after_a_deployment_the_most_voters_win_and_then_the_eldest() -> None:
@@ -223,6 +233,13 @@ def test_after_a_deployment_the_most_voters_win_and_then_the_eldest() -> None:
 def test_a_deployment_that_is_settled_or_saw_no_command_explains_nothing() -> None:
     assert final_sources((7, 8, 9), (20, 10, 30), is_unsettled=False) == [None] * 3
     assert final_sources((7, 8, 9), (20, 10, 30), may_differ=False) == [None] * 3
+
+
+def test_a_state_is_final_only_if_another_voter_has_to_take_it() -> None:
+    assert final_states((7, 8, 9), (20, 10, 30)) == [False, True, False]
+    assert final_states((6, 7, 8, 9, 9), (10, 20, 30, 50, 40)) == [False, False, False, True, True]
+    assert not any(final_states((7, 8, 9), (20, 10, 30), is_unsettled=False))
+    assert not any(final_states((7, 8, 9), (20, 10, 30), may_differ=False))
 
 
 def test_a_deployment_is_not_finished_while_a_voter_is_silent_or_has_other_code() -> None:

@@ -81,6 +81,8 @@ _SMALL_SECONDS = 0.05
 """A state is small if its checksums take no more CPU time than this."""
 _DISPUTE_INTERVALS = 4
 """Number of check intervals for which a member waits for missing checksums after a result mismatch."""
+_VERDICT_ROUNDS = 4
+"""Number of comparisons of the state within which a verdict is expected after results have differed."""
 _SUSPECT_INTERVALS = 4
 """Number of check intervals for which a peer counts as suspect after it has said so."""
 _FOLLOW_PAUSE_MAX = 30.0
@@ -165,6 +167,8 @@ class ReplicaCheck:
         self._suspicion: _Suspicion | None = None
         self._suspect_until: dict[NodeId, float] = {}
         """The time until which each peer counts as suspect."""
+        self._final_until = -math.inf
+        """The time until which this member's state counts as the one that ends a deployment."""
         self._sources: list[NodeId] = []
         """The members whose state is to replace this member's. Empty unless that has been decided."""
         self._follows = False
@@ -298,17 +302,21 @@ class ReplicaCheck:
             return
         self._waited, self._compared = 0, own.last
         self._report("".join(own.names(found.index, found.index)), found.index, found.checksums)
-        if found.verdict is Verdict.WRONG and self._suspicion is None:
+        is_final = self._clock() < self._final_until
+        if found.verdict is Verdict.WRONG and self._suspicion is None and not is_final:
             self._suspect(found.index, rules.majority(configuration, found.checksums))
 
     def _suspect(self, index: int, majority: list[NodeId]) -> None:
         """Hold queries back until a comparison of the state clears this member, or it is repaired."""
-        if self._machine.has_sums or self._sums is not None:
-            seconds = _DISPUTE_INTERVALS * (STATE_INTERVAL + _URGENT_SHARE * self._cost)
-        else:
-            seconds = -1  # Nothing can clear a member whose state has no checksums.
-        self._suspicion = _Suspicion(index, self._clock() + seconds, majority)
+        # Nothing can clear a member whose state has no checksums.
+        has_sums = self._machine.has_sums or self._sums is not None
+        deadline = self._verdict_deadline() if has_sums else -math.inf
+        self._suspicion = _Suspicion(index, deadline, majority)
         self._distrust()
+
+    def _verdict_deadline(self) -> float:
+        """Return the time by which the states will have been compared again, if results differ now."""
+        return self._clock() + _VERDICT_ROUNDS * (STATE_INTERVAL + _URGENT_SHARE * self._cost)
 
     # ---- State
 
@@ -472,18 +480,25 @@ class ReplicaCheck:
         if found.verdict is Verdict.WRONG:
             self._replace_from(found.sources, follows=False)
         elif found.verdict is Verdict.DISPUTED and self._machine.snapshots_enabled:
-            if (eldest := self._member_to_follow(stated, found.differing)) is not None:
+            latest = {each: self._latest_of[each] for each in stated}
+            if (eldest := self._member_to_follow(stated, found.differing, latest)) is not None:
                 self._replace_from([eldest], follows=True)
+            elif not self._sources and rules.has_final_state(
+                configuration, own, stated, found.differing, latest
+            ):
+                self._note_final()
         elif found.verdict is Verdict.RIGHT and not self._sources:
             self._note_right(index)
             if not found.differing:
                 self._note_equal(index, stated)
 
     def _member_to_follow(
-        self, stated: Mapping[NodeId, ParsedSums], differing: Sequence[SumKey]
+        self,
+        stated: Mapping[NodeId, ParsedSums],
+        differing: Sequence[SumKey],
+        latest: Mapping[NodeId, StateChecksums],
     ) -> NodeId | None:
         configuration, own = self._runtime.configuration, self._runtime.node_id
-        latest = {each: self._latest_of[each] for each in stated}
         if not rules.is_deployment_finished(configuration, own, latest):
             return rules.member_to_follow(configuration, own, stated, differing, latest, self._machine.added)
         source = rules.final_source(configuration, own, stated, differing, latest)
@@ -491,8 +506,20 @@ class ReplicaCheck:
             return source
         return source if self._clock() >= self._follow_after and self._repair.can_provide(source) else None
 
+    def _note_final(self) -> None:
+        """Keep this member free of suspicion, because the others are about to take its state.
+
+        Until they have, their results may outvote its own. As a suspect, it would offer them no snapshot, and
+        would then take one of the states that they are giving up.
+        """
+        self._final_until = self._verdict_deadline()
+        if self._suspicion is not None:
+            self._trust()
+            self._mark(wrong=False)
+
     def _note_right(self, index: int) -> None:
         """Clear this member, whose state at an index is the majority's, of an earlier suspicion."""
+        self._final_until = -math.inf
         if self._suspicion is not None and self._suspicion.result_index <= index:
             self._trust()
             self._mark(wrong=False)
@@ -516,6 +543,7 @@ class ReplicaCheck:
     def _replace_from(self, sources: list[NodeId], *, follows: bool) -> None:
         """Hold queries back, and have `run` replace this member's state."""
         self._sources, self._follows = sources, follows
+        self._final_until = -math.inf
         self._distrust()
         self._awake.set()
 

@@ -246,6 +246,22 @@ def final_source(
     return source if values[source] != values[member] else None
 
 
+def has_final_state(
+    configuration: Configuration,
+    member: NodeId,
+    stated: Mapping[NodeId, ParsedSums],
+    differing: Sequence[SumKey],
+    latest: Mapping[NodeId, StateChecksums],
+) -> bool:
+    """Whether a deployment is finished, and `final_source` tells some voter to take a member's state."""
+    if not is_deployment_finished(configuration, member, latest):
+        return False
+    for voter in configuration.voters:
+        if (source := final_source(configuration, voter, stated, differing, latest)) is not None:
+            return all(stated[source].get(key) == stated[member].get(key) for key in differing)
+    return False
+
+
 def member_to_follow(
     configuration: Configuration,
     member: NodeId,
