@@ -94,28 +94,32 @@ def test_a_worker_in_a_greenlet_wakes_the_background_loop(tmp_path: Path) -> Non
 
 
 GREEN_EXIT = """
-import asyncio, atexit
+import atexit, greenlet, os, sys
 
-atexit.register(lambda: print(post(lambda: asyncio.sleep(0)).wait(30)))  # It runs after Oarlock's handler.
+# These run after Oarlock's handler. The sleep lets an idle loop return to gevent's hub.
+atexit.register(gevent.sleep, 0.05)
+atexit.register(lambda: print(background.post(trace_switches).wait(30), flush=True))
 
-from oarlock.host.concurrency.background import post
+from oarlock.host.concurrency import background
 
-class SlowToFinalize:
-    def __del__(self, sleep=monkey.get_original("time", "sleep")):
-        sleep(0.1)
+background._PAUSE_SECONDS = background.EXIT_SECONDS = 60
+places = []
 
-async def keep_waking():
-    while True:
-        await asyncio.sleep(0)
+async def trace_switches():
+    main = greenlet.getcurrent()
+    greenlet.settrace(lambda event, pair: places.append(b"main" if pair[1] is main else b"other"))
 
-slow = SlowToFinalize()
-post(keep_waking)
+class Finalized:
+    def __del__(self, write=os.write, places=places):
+        write(1, places[-1] if places else b"main")
+
+sys.modules["finalized"] = Finalized()
 """
 
 
-def test_a_program_under_gevent_exits_cleanly_while_the_background_loop_is_busy(tmp_path: Path) -> None:
-    for _ in range(3):  # The thread is not in gevent's hub at every moment.
-        assert output_of(GEVENT + GREEN_EXIT, tmp_path) == ["True"]
+def test_the_background_thread_is_in_its_main_greenlet_when_python_finalizes(tmp_path: Path) -> None:
+    """In any other greenlet, waking corrupts memory, which only sometimes crashes the process."""
+    assert output_of(GEVENT + GREEN_EXIT, tmp_path) == ["True", "main"]
 
 
 def test_the_background_loop_resumes_if_the_host_runs_the_exit_handlers_early(tmp_path: Path) -> None:
