@@ -84,7 +84,7 @@ def cli(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> C
         capfd.readouterr()
         returned, printed = run([*map(str, words)]), capfd.readouterr()
         assert returned == code, printed.err
-        return printed.out + printed.err
+        return printed.err + printed.out
 
     return call
 
@@ -146,6 +146,36 @@ def test_a_wrong_deletion_is_found_and_taken_back_beside_the_running_member(
         fill(replica, 1, keys=1)
     with pytest.raises(oarlock.UsageError, match=f"can only go back to index {before}"):
         rows_at(tmp_path / "new", before - 1)
+
+
+def test_the_listed_results_say_which_commands_to_repeat_after_a_restore(
+    member: Make, cli: Cli, data: Path, tmp_path: Path, url: str
+) -> None:
+    def retry(serial: int, amount: int) -> None:
+        replica.resume_session(session.id, serial).submit(Store.add, 0, amount)
+
+    with member(Store()) as replica, replica.session() as session:
+        session.submit(Store.add, 0, 1)
+        before = replica.status().applied_index
+        retry(1, 1)  # Its first attempt is in the backup, and not in the list.
+        replica.submit(Store.wipe, "")
+        with pytest.raises(oarlock.CommandFailed):
+            replica.submit(Store.add, 0, -1)
+        session.submit(Store.add, 0, 10)
+        retry(2, 10)
+        session.submit(Store.add, 0, 10)
+    caution = "failed commands and retries"
+    assert caution in cli("inspect", data, "--from", before + 1)
+    listed = cli("inspect", data, "--from", before + 1, CLASS)
+    assert caution not in listed
+
+    cli("replica", "backup", data, tmp_path / "backup", "--until", before, CLASS)
+    oarlock.restore(tmp_path / "backup", tmp_path / "new", name="a", initial_cluster={"a": url})
+    with member(Store(), tmp_path / "new") as restored:
+        for amount in re.findall(r"add\(0, (.+)\).*  -> ", listed):
+            restored.submit(Store.add, 0, int(amount))
+        assert restored.query(Store.all) == {0: 21}
+    assert listed.count("(a retry, not executed again)") == 2
 
 
 def test_named_structures_need_no_class(member: Make, cli: Cli, data: Path, tmp_path: Path) -> None:

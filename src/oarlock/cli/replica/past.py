@@ -213,6 +213,9 @@ class MemberPast:
             shown = [entry for entry, _ in islice(found, selection.limit)]
         outcomes = self._outcomes([each.index for each in shown]) if with_outcomes else {}
         self._report_late(shown)
+        if shown and not with_outcomes:
+            option = "--outcomes" if self._has_structures else "--machine"
+            click.echo(f"The list may include failed commands and retries: {option} marks them.", err=True)
         more = "; --from, --until and --limit show others" if len(shown) == selection.limit else ""
         click.echo(f"{len(shown)} command{'' if len(shown) == 1 else 's'}{more}:")
         for entry in shown:
@@ -284,10 +287,12 @@ class MemberPast:
         """Describe the outcomes of some commands, as far as the class reproduces them."""
         past, found = self._past, dict[int, str]()
 
-        def note(index: int, outcome: Any) -> None:
+        def note(index: int, outcome: Any, is_retry: bool) -> None:
             if isinstance(outcome, Exception):
                 cause = outcome.__cause__ if isinstance(outcome, CommandFailed) else None
                 found[index] = f"  raised {cause or outcome!r}"
+            elif is_retry:
+                found[index] = "  (a retry, not executed again)"
             else:
                 found[index] = f"  -> {self._show(outcome)}"
 

@@ -25,7 +25,7 @@ from oarlock.library.consistency.checksum_files import RecordedChecksums, read_a
 from oarlock.library.consistency.code_identity import Code
 from oarlock.library.consistency.code_rules import ReplayDiffers
 from oarlock.library.consistency.dates import Dates
-from oarlock.library.consistency.logged_calls import describe
+from oarlock.library.consistency.logged_calls import call_in, describe
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
 from oarlock.machine import Command, MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
@@ -189,24 +189,33 @@ class Rerun:
         self,
         until: int | None,
         wanted: Container[int] = (),
-        on_outcome: Callable[[int, Any], None] = lambda index, outcome: None,
+        on_outcome: Callable[[int, Any, bool], None] = lambda index, outcome, is_retry: None,
     ) -> None:
         """Apply the entries up to an index, or all committed ones. Raises `IncompatibleCode`.
 
         Args:
             wanted: The indexes for which `on_outcome` gets the result or the exception, if that is certain.
+                It also learns whether the command is a retry in a session, which is not executed again.
         """
         batch: list[Entry] = []
         for entry in self._committed(until):
-            batch.append(entry)
             if entry.index in wanted:
-                *_, outcome = self._apply(batch, request=True)
+                if batch:  # It may hold the first attempt.
+                    self._apply(batch)
+                is_retry = self._is_retry(entry)
+                [outcome] = self._apply([entry], request=True)
                 if self._is_built_in or self._has_result(entry.index):
-                    on_outcome(entry.index, outcome)
-            elif len(batch) >= _BATCH_ENTRIES:
-                self._apply(batch)
+                    on_outcome(entry.index, outcome, is_retry)
+            else:
+                batch.append(entry)
+                if len(batch) >= _BATCH_ENTRIES:
+                    self._apply(batch)
         if batch:
             self._apply(batch)
+
+    def _is_retry(self, entry: Entry) -> bool:
+        call = call_in(command_of(entry).data)
+        return call is not None and self._checked.adapter.has_outcome(call.session, call.serial)
 
     def _committed(self, until: int | None) -> Iterator[Entry]:
         past, index = self._past, self.position.index
