@@ -13,11 +13,12 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Queue
-from oarlock.library.consistency import repair, replica_check
+from oarlock.library.consistency import repair, replica_check, replica_rules
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.member import safeguards
+from oarlock.runtime.divergence import Verdict
 from tests.deployments.banks import Bank, NewParameter
 from tests.library.fleet import Counter, Fleet, fleet_in
 from tests.polling import PATIENCE, comes_true, until, until_started
@@ -241,18 +242,44 @@ async def test_results_do_not_outvote_the_state_that_ends_the_deployment(
     with monkeypatch.context() as patch:
         stop_comparing(patch)
         await split(fleet, Counter, Gauged)
-    for name in "ac":
-        (tmp_path / name / "contradicted").touch()
+        for name in "ac":
+            (tmp_path / name / "contradicted").touch()
     await until(lambda: caplog.text.count("because quarantine failed") > 4)
     # No further comparison of the states could clear b.
     monkeypatch.setattr(ReplicaCheck, "_request_if_due", lambda self: None)
+    verdicts, judge_results = [], replica_rules.judge_results
+
+    def judge_and_record(*arguments: Any) -> Any:
+        if found := judge_results(*arguments):
+            verdicts.append(found.verdict)
+        return found
+
+    monkeypatch.setattr(replica_rules, "judge_results", judge_and_record)
 
     async def outvote() -> None:
         assert await fleet["b"].submit(Gauged.exceeds, 4)
-        assert sum("differ" in each and "exceeds" in each for each in caplog.messages) >= 3
+        assert Verdict.WRONG in verdicts
 
     await comes_true(outvote, oarlock.WrongVersion)
     assert not is_suspect(fleet["b"])
+
+
+async def test_results_outvote_a_member_again_once_the_others_have_taken_its_state(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    with monkeypatch.context() as patch:
+        stop_comparing(patch)
+        await split(fleet, Counter, Gauged)
+    assert await common_value(fleet) == 5
+    await until(lambda: not any(tmp_path.glob("*/checksums/DEPLOYMENT")))
+    monkeypatch.setattr(ReplicaCheck, "_add_state", lambda self, member, state: None)
+    fleet["b"].machine.value = 6
+
+    async def outvote() -> None:
+        assert await fleet["b"].submit(Gauged.exceeds, 5)
+        assert is_suspect(fleet["b"])
+
+    await comes_true(outvote, oarlock.WrongVersion)
 
 
 class Erratic(Counter):

@@ -124,6 +124,7 @@ def test_the_background_thread_is_in_its_main_greenlet_when_python_finalizes(tmp
 
 def test_the_background_loop_resumes_if_the_host_runs_the_exit_handlers_early(tmp_path: Path) -> None:
     program = GREEN_WORKER + "import atexit; atexit._run_exitfuncs()" + GREEN_WORKER
+    program += "import os, sys; sys.stdout.flush(); os._exit(0)"  # No handler is left for a normal exit.
     assert output_of(GEVENT + program, tmp_path) == ["True", "True"]
 
 
