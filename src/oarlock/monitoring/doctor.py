@@ -411,7 +411,10 @@ def _alarms(view: _ClusterView) -> Iterator[Finding]:
 
 def _differences(view: _ClusterView) -> Iterator[Finding]:
     found = [status.difference for status in view.participating if status.difference is not None]
-    advice = "a command must do the same on every member: correct it, and change its code only with a version"
+    advice = (
+        "a command must do the same on every member: correct it, and change its code only with "
+        "a new build or a declared version"
+    )
     for text in sorted({each.text for each in found}):
         if all(each.settled for each in found if each.text == text):
             yield info(f"the replicas are equal again, but {text}", advice)

@@ -600,7 +600,7 @@ class ReplicaCheck:
         _log.error(
             "the replicas of %s differ: %s. Commands must be deterministic: a command must not depend "
             "on the time, on random numbers, on the order of sets or on its machine, and its code may only "
-            "change with oarlock.machine_version()%s",
+            "change with a new build= or with oarlock.machine_version()%s",
             self._machine.commands.label,
             found.text + (where and f", in {where}"),
             self._peers.describe_pythons(),
