@@ -164,7 +164,7 @@ def test_the_listed_results_say_which_commands_to_repeat_after_a_restore(
         session.submit(Store.add, 0, 10)
         retry(2, 10)
         session.submit(Store.add, 0, 10)
-    caution = "failed commands and retries"
+    caution = "may have failed, or be a retry"
     assert caution in cli("inspect", data, "--from", before + 1)
     listed = cli("inspect", data, "--from", before + 1, CLASS)
     assert caution not in listed
@@ -176,6 +176,8 @@ def test_the_listed_results_say_which_commands_to_repeat_after_a_restore(
             restored.submit(Store.add, 0, int(amount))
         assert restored.query(Store.all) == {0: 21}
     assert listed.count("(a retry, not executed again)") == 2
+    shutil.rmtree(data / "checksums")
+    assert caution in cli("inspect", data, "--from", before + 1, CLASS)
 
 
 def test_named_structures_need_no_class(member: Make, cli: Cli, data: Path, tmp_path: Path) -> None:

@@ -213,9 +213,10 @@ class MemberPast:
             shown = [entry for entry, _ in islice(found, selection.limit)]
         outcomes = self._outcomes([each.index for each in shown]) if with_outcomes else {}
         self._report_late(shown)
-        if shown and not with_outcomes:
-            option = "--outcomes" if self._has_structures else "--machine"
-            click.echo(f"The list may include failed commands and retries: {option} marks them.", err=True)
+        if len(outcomes) < len(shown):
+            option = "--outcomes" if self._has_structures else "--machine MODULE:CLASS"
+            advice = "another member may know" if with_outcomes else f"add {option}"
+            click.echo(f"A command without an outcome may have failed, or be a retry: {advice}.", err=True)
         more = "; --from, --until and --limit show others" if len(shown) == selection.limit else ""
         click.echo(f"{len(shown)} command{'' if len(shown) == 1 else 's'}{more}:")
         for entry in shown:

@@ -212,7 +212,7 @@ class _ExitHandler:
     Python ends a daemon thread that wakes during finalization with `pthread_exit`. In any greenlet but the
     thread's main one, such as gevent's hub, that runs greenlet's destructors without the GIL, and crashes the
     process. Later exit handlers may still use the loop, so the pause begins when `atexit` drops its handlers.
-    It ends by itself, because a host may run the handlers early and go on. Its exit is then unprotected.
+    It ends by itself, because a host may run the handlers early and go on. Such a host's exit is unprotected.
     """
 
     def __init__(self) -> None:
