@@ -111,6 +111,17 @@ def test_healing_the_network_ends_slow_links() -> None:
     assert net.times[1] == pytest.approx(10.001)
 
 
+@pytest.mark.parametrize(("bytes_per_second", "in_order"), [(0.0, False), (2e5, True)])
+def test_healing_ends_reordering_if_the_bandwidth_is_limited(bytes_per_second: float, in_order: bool) -> None:
+    net = Net(jitter=0.05, in_order=False)
+    net.network.heal(bytes_per_second)
+    for number in range(200):
+        net.send(number)
+    net.run()
+    assert sorted(net.got) == list(range(200))
+    assert (net.got == sorted(net.got)) is in_order
+
+
 def test_bandwidth_and_queue_of_a_link_are_limited() -> None:
     net = Net(latency=0.0, jitter=0.0, bytes_per_second=1000.0, queue_bytes=2500)
     for number in range(10):

@@ -153,14 +153,19 @@ class Network:
         return (source, target) not in self._cut
 
     def heal(self, bytes_per_second: float = 0.0) -> None:
-        """End all cuts, delays and losses of links, and give them this bandwidth; 0 means unlimited."""
+        """End all cuts, delays and losses of links, and give them this bandwidth; 0 means unlimited.
+
+        Links with a limited bandwidth also stop reordering. A leader takes an overtaken message for lost, and
+        resends all later ones, so a follower behind a busy link would lag for as long as the load lasts.
+        """
         changed = [*self._cut, *self._slow]
         self._cut.clear()
         self._slow.clear()
         for link in changed:
             self._notify_link(*link)
+        in_order = self.quality.in_order or bytes_per_second > 0
         self.quality = msgspec.structs.replace(
-            self.quality, loss=0.0, duplication=0.0, bytes_per_second=bytes_per_second
+            self.quality, loss=0.0, duplication=0.0, in_order=in_order, bytes_per_second=bytes_per_second
         )
         self.narrow(0.0)
 
