@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import get_args
 
 import pytest
@@ -98,6 +99,26 @@ def test_a_former_volume_returns_after_it_and_its_successor_were_evicted():
         container.start()
         orchestrator.settle()
         assert container.id == former_id
+
+    play(script, members=4)
+
+
+def test_the_vote_of_a_crashed_member_moves_although_its_earlier_address_is_silent():
+    def script(orchestrator, fleet):
+        # Unlike the first founder, the other members have learned their peers' addresses when they joined.
+        leader, moving = (each for each in voters_of(fleet) if each.id != each.runtime.cluster_id)
+        orchestrator._request(fleet.leader(), partial(fleet.leader().runtime.transfer_leadership, leader.id))
+        former_host = moving.host
+        moving.kill(power=True)
+        while moving.host is former_host:
+            fleet.place([moving])
+        moving.start()
+        orchestrator.settle()
+        assert fleet.leader() is leader
+        assert moving in voters_of(fleet)
+        fleet.delete(moving)
+        orchestrator.wait(2 * healing.EXIT_SECONDS)
+        assert moving.id not in fleet.configuration().voters
 
     play(script, members=4)
 

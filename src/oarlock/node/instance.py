@@ -220,7 +220,7 @@ class MemberInstance:
         if settings.bootstrap_expect or (settings.add_self and has_added_itself(member_id)):
             self._promote_itself(directory)
         if locator is not None:
-            self._run_surveys(locator)
+            self._run_surveys(locator, has_joined=join_response is not None)
         if directory is not None:
             runtime.startup.require(Step.PEERS_FILE, lambda: not self._background.is_pending(PEERS))
             parts.callback(runtime.spawn(self._sweep(directory.path)).cancel)
@@ -232,7 +232,7 @@ class MemberInstance:
                 self._watch_former_peers(directory.path)
             self._store_peers(peers, settled)
 
-    def _run_surveys(self, locator: Locator) -> None:
+    def _run_surveys(self, locator: Locator, *, has_joined: bool) -> None:
         runtime, settings = self.runtime, self._settings
         self.transport.answer_joins(
             lambda join: self.joins.answer(join) if join.presence is None else locator.answer(join.presence)
@@ -240,7 +240,7 @@ class MemberInstance:
         self.parts.callback(self.transport.answer_joins, self.joins.answer)
         self.parts.callback(locator.close)
         if settings.add_self and settings.join:
-            self.parts.callback(runtime.spawn(locator.run()).cancel)
+            self.parts.callback(runtime.spawn(locator.run(has_joined=has_joined)).cancel)
         if settings.bootstrap_expect:
             healer = Healer(runtime, self.transport, locator, settings.bootstrap_expect, settings.max_voters)
             self.parts.callback(runtime.spawn(healer.run()).cancel)

@@ -28,6 +28,7 @@ from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import Member, NodeId
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.startup import Step
 from oarlock.wire.handshake import HelloRejected, Presence, RejectionCode
 
 _log = logging.getLogger("oarlock.node")
@@ -97,13 +98,21 @@ class Locator:
         if self._runtime.addresses.moved or is_rejected:
             await self._look()
 
-    async def run(self) -> None:
-        """Survey until cancelled: at first often, because members that start together need several rounds."""
+    async def run(self, *, has_joined: bool = False) -> None:
+        """Survey until cancelled: at first often, because members that start together need several rounds.
+
+        Args:
+            has_joined: whether this member was started with the addresses of a join response. It drops those
+                once it has caught up. A peer only counts as exited if all its addresses refuse connections,
+                and one that the peer has left since may be silent, or belong to another member.
+        """
         self._runtime.own_entry.claimed_urls = self._claimed_urls
         pause = _PAUSE_SECONDS
         while not (self._runtime.removed.done() or self._runtime.failed.done()):
             await asyncio.sleep(pause)
             pause = min(pause + _PAUSE_SECONDS, _PAUSE_SECONDS_MAX)
+            if has_joined and self._runtime.startup.is_finished(Step.CATCH_UP):
+                self._runtime.addresses.forget_given()
             try:
                 await self._look()
             except (DataDirError, DataLost) as error:

@@ -155,6 +155,12 @@ class PeerAddresses:
             self._located = members
             self.update()
 
+    def forget_given(self) -> None:
+        """Stop dialing the addresses that this member was started with, unless they are in the log."""
+        if self._peers:
+            self._peers = ()
+            self.update()
+
     def update(self) -> None:
         """Update the transport's peer list after the current or the committed configuration has changed."""
         raft = self._raft
