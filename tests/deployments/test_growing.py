@@ -13,7 +13,7 @@ import oarlock
 from oarlock.library.member import safeguards
 from oarlock.server.processes import HOST, PortReservation
 from tests.deployments.banks import Accounts, Bank, Limited
-from tests.polling import PATIENCE, until
+from tests.polling import PATIENCE, comes_true, until
 
 pytestmark = pytest.mark.slow
 
@@ -87,7 +87,8 @@ async def test_a_member_that_took_a_peers_state_does_not_send_the_entries_before
         await a.add_member("b", member.urls["b"], learner=True)
         async with member("b", repaired := Limited()) as b:
             await until(lambda: "ann" in repaired.money)
-            await a.promote("b")
+            # The leader may not have the acknowledgement of the snapshot yet.
+            await comes_true(lambda: a.promote("b"), oarlock.ChangeRefused)
             await a.transfer_leadership("b")
             await b.add_member("c", member.urls["c"], learner=True)
             async with member("c", machine := Limited()):
