@@ -94,7 +94,7 @@ def test_a_worker_in_a_greenlet_wakes_the_background_loop(tmp_path: Path) -> Non
 
 
 GREEN_EXIT = """
-import atexit, greenlet, os, sys
+import asyncio, atexit, greenlet, os, sys
 
 # These run after Oarlock's handler. The sleep lets an idle loop return to gevent's hub.
 atexit.register(gevent.sleep, 0.05)
@@ -108,10 +108,12 @@ places = []
 async def trace_switches():
     main = greenlet.getcurrent()
     greenlet.settrace(lambda event, pair: places.append(b"main" if pair[1] is main else b"other"))
+    while not places:
+        await asyncio.sleep(0.01)
 
 class Finalized:
     def __del__(self, write=os.write, places=places):
-        write(1, places[-1] if places else b"main")
+        write(1, places[-1])
 
 sys.modules["finalized"] = Finalized()
 """
