@@ -235,9 +235,10 @@ async def test_a_suspect_member_is_cleared_if_its_state_ends_the_deployment(
     assert not quarantined(tmp_path / "b")
 
 
-async def test_results_do_not_outvote_the_state_that_ends_the_deployment(
+async def stall_the_end_of_a_deployment(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
+    """Make b's state the one that a and c have to take, and keep them from taking it."""
     monkeypatch.setattr(replica_check, "_FOLLOW_PAUSE_MAX", 0.1)
     with monkeypatch.context() as patch:
         stop_comparing(patch)
@@ -247,6 +248,12 @@ async def test_results_do_not_outvote_the_state_that_ends_the_deployment(
     await until(lambda: caplog.text.count("because quarantine failed") > 4)
     # No further comparison of the states could clear b.
     monkeypatch.setattr(ReplicaCheck, "_request_if_due", lambda self: None)
+
+
+async def test_results_do_not_outvote_the_state_that_ends_the_deployment(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    await stall_the_end_of_a_deployment(fleet, monkeypatch, caplog, tmp_path)
     verdicts, judge_results = [], replica_rules.judge_results
 
     def judge_and_record(*arguments: Any) -> Any:
@@ -262,6 +269,20 @@ async def test_results_do_not_outvote_the_state_that_ends_the_deployment(
 
     await comes_true(outvote, oarlock.WrongVersion)
     assert not is_suspect(fleet["b"])
+
+
+async def test_results_outvote_a_member_again_if_no_comparison_confirms_its_state(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(replica_check, "_VERDICT_ROUNDS", 4)
+    monkeypatch.setattr(ReplicaCheck, "_conclude", lambda self, suspicion: None)  # A suspicion stays visible.
+    await stall_the_end_of_a_deployment(fleet, monkeypatch, caplog, tmp_path)
+
+    async def outvote() -> None:
+        assert await fleet["b"].submit(Gauged.exceeds, 4)
+        assert is_suspect(fleet["b"])
+
+    await comes_true(outvote, oarlock.WrongVersion)
 
 
 async def test_results_outvote_a_member_again_once_the_others_have_taken_its_state(

@@ -242,6 +242,16 @@ def test_a_state_is_final_only_if_another_voter_has_to_take_it() -> None:
     assert not any(final_states((7, 8, 9), (20, 10, 30), may_differ=False))
 
 
+@pytest.mark.parametrize(("sources", "is_final"), [((0, 0, 0), True), ((0, 0, 1), False), ((0, 0), False)])
+def test_a_state_is_final_only_after_the_deployment(sources: tuple[int, ...], is_final: bool) -> None:
+    latest = {
+        each: StateChecksums(50, {"|total": each}, sources=code, deployed=Deployed(each, True, True))
+        for each, code in enumerate(sources, 1)
+    }
+    stated = {each: parse_sums(message.sums) for each, message in latest.items()}
+    assert rules.has_final_state(THREE, 1, stated, [parse_key("|total")], latest) is is_final
+
+
 def test_a_deployment_is_not_finished_while_a_voter_is_silent_or_has_other_code() -> None:
     same, other = (StateChecksums(50, {}, sources=each, deployed=Deployed(1, True, True)) for each in (0, 1))
     assert rules.is_deployment_finished(THREE, 1, {1: same, 2: same, 3: same})
