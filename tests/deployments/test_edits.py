@@ -217,6 +217,16 @@ class Gauged(Doubled):
         return self.value > limit
 
 
+async def make_b_suspect(fleet: Fleet, limit: int = 4) -> None:
+    """Have a result of b outvoted. Only its value may exceed `limit`."""
+
+    async def outvote() -> None:
+        assert await fleet["b"].submit(Gauged.exceeds, limit)
+        assert is_suspect(fleet["b"])
+
+    await comes_true(outvote, oarlock.WrongVersion)
+
+
 async def test_a_suspect_member_is_cleared_if_its_state_ends_the_deployment(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -225,14 +235,23 @@ async def test_a_suspect_member_is_cleared_if_its_state_ends_the_deployment(
         with monkeypatch.context() as patch:
             stop_comparing(patch)
             await split(fleet, Counter, Gauged)
-
-        async def outvote() -> None:
-            assert await fleet["b"].submit(Gauged.exceeds, 4)
-            assert is_suspect(fleet["b"])
-
-        await comes_true(outvote, oarlock.WrongVersion)
+        await make_b_suspect(fleet)
     assert await common_value(fleet) == 5
     assert not quarantined(tmp_path / "b")
+
+
+async def test_a_deployment_ends_with_one_state_if_the_suspicion_of_the_eldest_expires(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    with monkeypatch.context() as states:
+        states.setattr(ReplicaCheck, "_request_if_due", lambda self: None)
+        with monkeypatch.context() as patch:
+            stop_comparing(patch)
+            await split(fleet, Counter, Gauged)
+        await make_b_suspect(fleet)
+        states.setattr(replica_check, "_VERDICT_ROUNDS", 0)
+        await until(lambda: quarantined(tmp_path / "b"))
+    assert await common_value(fleet) in (3, 4)
 
 
 async def stall_the_end_of_a_deployment(
@@ -277,12 +296,7 @@ async def test_results_outvote_a_member_again_if_no_comparison_confirms_its_stat
     monkeypatch.setattr(replica_check, "_VERDICT_ROUNDS", 4)
     monkeypatch.setattr(ReplicaCheck, "_conclude", lambda self, suspicion: None)  # A suspicion stays visible.
     await stall_the_end_of_a_deployment(fleet, monkeypatch, caplog, tmp_path)
-
-    async def outvote() -> None:
-        assert await fleet["b"].submit(Gauged.exceeds, 4)
-        assert is_suspect(fleet["b"])
-
-    await comes_true(outvote, oarlock.WrongVersion)
+    await make_b_suspect(fleet)
 
 
 async def test_results_outvote_a_member_again_once_the_others_have_taken_its_state(
@@ -295,12 +309,7 @@ async def test_results_outvote_a_member_again_once_the_others_have_taken_its_sta
     await until(lambda: not any(tmp_path.glob("*/checksums/DEPLOYMENT")))
     monkeypatch.setattr(ReplicaCheck, "_add_state", lambda self, member, state: None)
     fleet["b"].machine.value = 6
-
-    async def outvote() -> None:
-        assert await fleet["b"].submit(Gauged.exceeds, 5)
-        assert is_suspect(fleet["b"])
-
-    await comes_true(outvote, oarlock.WrongVersion)
+    await make_b_suspect(fleet, limit=5)
 
 
 class Erratic(Counter):

@@ -83,6 +83,8 @@ _DISPUTE_INTERVALS = 4
 """Number of check intervals for which a member waits for missing checksums after a result mismatch."""
 _VERDICT_ROUNDS = 4
 """Number of comparisons of the state within which a verdict is expected after results have differed."""
+_SUMMING_GRACE = 300.0
+"""Seconds by which unfinished checksums, whose cost is not known yet, can prolong a suspicion."""
 _SUSPECT_INTERVALS = 4
 """Number of check intervals for which a peer counts as suspect after it has said so."""
 _FOLLOW_PAUSE_MAX = 30.0
@@ -101,8 +103,10 @@ class _Suspicion(NamedTuple):
     """A result of this member that differs from the majority's, while its state is not verified yet."""
 
     result_index: int
-    deadline: float
-    """If no comparison of the state has cleared the member by then, it is repaired."""
+    since: float
+    """When the member began to wait for a comparison of the state that clears it."""
+    timeout: float
+    """The timeout at that time. It remains the minimum, even if the checksums become cheaper."""
     majority: list[NodeId]
 
 
@@ -160,6 +164,8 @@ class ReplicaCheck:
         """The latest state checksums, with the index of the last state change that they include."""
         self._cost = 0.0
         """CPU seconds that the latest state checksums took."""
+        self._complete_cost = 0.0
+        """The same, ignoring checksums that are unfinished or have failed."""
         self._requested_at = self._summed_at = self._clock()
         self.restorable = 0
         self._urgent = False
@@ -197,7 +203,7 @@ class ReplicaCheck:
                     continue
                 self._send_results()
                 self._compare_results()
-                if self._suspicion is not None and self._clock() > self._suspicion.deadline:
+                if self._suspicion is not None and self._has_expired(self._suspicion):
                     self._conclude(self._suspicion)
                 if self._sources:
                     await self._get_repaired()
@@ -214,6 +220,11 @@ class ReplicaCheck:
 
     def _is_suspect(self, peer: NodeId) -> bool:
         return self._clock() < self._suspect_until.get(peer, -math.inf)
+
+    def _has_expired(self, suspicion: _Suspicion) -> bool:
+        timeout = max(suspicion.timeout, self._verdict_timeout())
+        grace = _SUMMING_GRACE if self._summing else 0.0
+        return self._clock() > suspicion.since + timeout + grace
 
     def _conclude(self, suspicion: _Suspicion) -> None:
         """End a suspicion that no comparison of the state has cleared in time."""
@@ -310,13 +321,13 @@ class ReplicaCheck:
         """Hold queries back until a comparison of the state clears this member, or it is repaired."""
         # Nothing can clear a member whose state has no checksums.
         has_sums = self._machine.has_sums or self._sums is not None
-        deadline = self._verdict_deadline() if has_sums else -math.inf
-        self._suspicion = _Suspicion(index, deadline, majority)
+        since = self._clock() if has_sums else -math.inf
+        self._suspicion = _Suspicion(index, since, self._verdict_timeout(), majority)
         self._distrust()
 
-    def _verdict_deadline(self) -> float:
-        """Return the time by which the states will have been compared again, if results differ now."""
-        return self._clock() + _VERDICT_ROUNDS * (STATE_INTERVAL + _URGENT_SHARE * self._cost)
+    def _verdict_timeout(self) -> float:
+        """Return the seconds within which the states are compared again after results have differed."""
+        return _VERDICT_ROUNDS * (STATE_INTERVAL + _URGENT_SHARE * max(self._cost, self._complete_cost))
 
     # ---- State
 
@@ -380,8 +391,8 @@ class ReplicaCheck:
             with activity("checksum"):
                 capture = self._machine.capture_state() if large is None else large.checksums()
             if capture is not None:
-                self._summing = True
                 self._captured.put_nowait((index, changed_at, capture, extension_sums(self._machine)))
+                self._summing = True
         except CaptureFailed as error:
             if error.__cause__ is not None:
                 self._checked.note([str(error)])
@@ -420,6 +431,7 @@ class ReplicaCheck:
                 self._summing = False
                 capture.close()
             self._sums = changed_at, sums
+            self._complete_cost = self._cost
             self._checked.record(index, sums)
             # Before its first change, a cluster has no feature level, which decides what snapshots keep.
             if changed_at and (capture.verified or capture.omissions):
@@ -480,17 +492,20 @@ class ReplicaCheck:
         if found.verdict is Verdict.WRONG:
             self._replace_from(found.sources, follows=False)
         elif found.verdict is Verdict.DISPUTED and self._machine.snapshots_enabled:
-            latest = {each: self._latest_of[each] for each in stated}
-            if (eldest := self._member_to_follow(stated, found.differing, latest)) is not None:
-                self._replace_from([eldest], follows=True)
-            elif not self._sources and rules.has_final_state(
-                configuration, own, stated, found.differing, latest
-            ):
-                self._note_final()
+            self._settle_dispute(stated, found.differing)
         elif found.verdict is Verdict.RIGHT and not self._sources:
             self._note_right(index)
             if not found.differing:
                 self._note_equal(index, stated)
+
+    def _settle_dispute(self, stated: Mapping[NodeId, ParsedSums], differing: Sequence[SumKey]) -> None:
+        """Follow another member, or prepare to be followed, if a deployment has left no majority."""
+        configuration, own = self._runtime.configuration, self._runtime.node_id
+        latest = {each: self._latest_of[each] for each in stated}
+        if (eldest := self._member_to_follow(stated, differing, latest)) is not None:
+            self._replace_from([eldest], follows=True)
+        elif not self._sources and rules.has_final_state(configuration, own, stated, differing, latest):
+            self._note_final()
 
     def _member_to_follow(
         self,
@@ -512,7 +527,7 @@ class ReplicaCheck:
         Until they have, their results may outvote its own. As a suspect, it would offer them no snapshot, and
         would then take one of the states that they are giving up.
         """
-        self._final_until = self._verdict_deadline()
+        self._final_until = self._clock() + self._verdict_timeout()
         if self._suspicion is not None:
             self._trust()
             self._mark(wrong=False)
