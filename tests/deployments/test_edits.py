@@ -249,7 +249,7 @@ async def test_a_deployment_ends_with_one_state_if_the_suspicion_of_the_eldest_e
             stop_comparing(patch)
             await split(fleet, Counter, Gauged)
         await make_b_suspect(fleet)
-        states.setattr(replica_check, "_VERDICT_ROUNDS", 0)
+        states.setattr(ReplicaCheck, "_has_expired", lambda self, suspicion: True)
         await until(lambda: quarantined(tmp_path / "b"))
     assert await common_value(fleet) in (3, 4)
 
