@@ -282,6 +282,23 @@ async def test_a_build_that_cannot_read_the_handed_over_state_is_rolled_back(sho
     assert await shops["b"].query(Shop.sold) == [(1, "Shop"), (2, "Shop")]
 
 
+async def test_a_member_that_fails_while_it_stops_waits_no_longer(shops: Shops, monkeypatch, caplog) -> None:
+    await shops.start("abc", Shop)
+    runtime = shops["a"]._access.running()
+    attempts = []
+
+    def fail_and_refuse(configuration: Any, reports: Any) -> bool:
+        attempts.append(reports)
+        runtime.fail(oarlock.StorageError("the disk has failed"))
+        return len(attempts) > 1
+
+    with monkeypatch.context() as patched:
+        patched.setattr(deployment.rules, "may_leave", fail_and_refuse)
+        await shops.stop("a")
+    assert len(attempts) == 1
+    assert "may have to run once more" not in caplog.text
+
+
 async def test_three_builds_without_a_majority_are_named(shops: Shops) -> None:
     canary = await shops.with_canary()
     await shops.deploy("b", NewShop, build="second")

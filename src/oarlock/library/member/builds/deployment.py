@@ -259,16 +259,23 @@ class Deployment:
 
     # ---- Leaving
 
+    def _has_stopped(self) -> bool:
+        """Whether this member has failed or was removed, so that it cannot hand its state over."""
+        return self._runtime.failed.done() or self._runtime.removed.done()
+
     async def before_stop(self) -> None:
         """Wait until the cluster can go on without this member, or can later start with any build."""
         runtime = self._runtime
-        if not self._is_active.is_set() or runtime.failed.done() or runtime.removed.done():
+        if not self._is_active.is_set() or self._has_stopped():
             return
         self._roster.leaving.append(runtime.node_id)
         self._update()
         if runtime.others:
             await asyncio.sleep(2 * _TICK_SECONDS)  # Members that stop together have to hear of each other.
-        if not await self._until_dispensable(_STOP_SECONDS):
+        is_dispensable = await self._until_dispensable(_STOP_SECONDS)
+        if self._has_stopped():
+            return
+        if not is_dispensable:
             _log.warning(
                 "stopping, although no other member is known to have the state: %s may have to run once more",
                 describe(self._gate.own),
@@ -296,6 +303,8 @@ class Deployment:
             self._update()
             if rules.may_leave(self._runtime.configuration, roster.reports):
                 return True
+            if self._has_stopped():
+                return False
             if any(each.is_transferring for each in roster.announcements.values()):
                 progress_at = clock()
             await asyncio.sleep(_TICK_SECONDS)
