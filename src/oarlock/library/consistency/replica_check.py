@@ -106,7 +106,7 @@ class _Suspicion(NamedTuple):
     since: float
     """When the member began to wait for a comparison of the state that clears it."""
     timeout: float
-    """The timeout at that time. It remains the minimum, even if the checksums become cheaper."""
+    """The minimum number of seconds that the member waits, even if the checksums become cheaper."""
     majority: list[NodeId]
 
 
@@ -165,7 +165,7 @@ class ReplicaCheck:
         self._cost = 0.0
         """CPU seconds that the latest state checksums took."""
         self._complete_cost = 0.0
-        """The same, ignoring checksums that are unfinished or have failed."""
+        """CPU seconds that the latest successful state checksums took."""
         self._requested_at = self._summed_at = self._clock()
         self.restorable = 0
         self._urgent = False
