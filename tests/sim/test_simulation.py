@@ -7,11 +7,12 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.engine.member import SimMember
-from oarlock.sim.plan import Parameters, Plan
-from oarlock.sim.simulation import Simulation
+from oarlock.sim.plan import Parameters, Plan, draw
+from oarlock.sim.simulation import LIVENESS_SECONDS, Simulation
 from oarlock.sim.workloads.kv import Get, KvWorkload
 from oarlock.sim.workloads.workload import Client, MemberResponse
 
@@ -108,3 +109,27 @@ def test_a_failed_task_is_noticed_even_if_its_owner_keeps_it() -> None:
     assert report.phase == "verdict"
     assert report.failure is not None
     assert report.failure.endswith("a task failed, but no code noticed: KeyError: 'no such thing'")
+
+
+@pytest.mark.slow
+def test_a_member_that_installs_a_snapshot_just_before_the_deadline_may_catch_up() -> None:
+    plan = replace(draw(9872227), accident=None)
+    simulation = Simulation(plan)
+    assert simulation.run().failure is None
+    deadline = plan.parameters.safety_seconds + LIVENESS_SECONDS
+    assert 0 < deadline - simulation.checkers.snapshot_installed_at < 0.2, "this test needs another seed"
+
+
+@pytest.mark.slow
+def test_repeated_snapshots_delay_the_failure_of_a_stuck_cluster_only_once() -> None:
+    class AlwaysInstalling(Deaf):
+        def serve(self, member: SimMember, *arguments: Any) -> None:
+            simulation.checkers.snapshot_installed_at = member.world.now
+            super().serve(member, *arguments)
+
+    simulation = Simulation(PLAN, workload=AlwaysInstalling())
+    report = simulation.run()
+    assert report.failure is not None
+    assert report.failure.startswith("only 0 of 9 requests were answered;")
+    delay = report.seconds - Simulation(PLAN, workload=Deaf()).run().seconds
+    assert 0 < delay <= 4 * PLAN.parameters.election_timeout

@@ -50,6 +50,8 @@ from oarlock.sim.workloads.workload import CLIENTS, Client, Workload, serving
 LIVENESS_TIMEOUTS = 40
 """Minimum number of election timeouts that a cluster is given to recover after the faults end."""
 LIVENESS_SECONDS = 20.0
+_CATCH_UP_TIMEOUTS = 4
+"""Election timeouts that a member is given to catch up after it has installed a snapshot."""
 PROGRESS_REQUESTS = 3
 """Number of linearizable requests per client that must succeed after the faults end."""
 _LOCK_HOLDER = 2000
@@ -412,7 +414,8 @@ class Simulation:
     def _demand(
         self, until: Callable[[], bool], problem: Callable[[], str], drained: Callable[[], int] = lambda: 0
     ) -> None:
-        seconds = max(LIVENESS_SECONDS, LIVENESS_TIMEOUTS * self.plan.parameters.election_timeout)
+        timeout = self.plan.parameters.election_timeout
+        seconds = max(LIVENESS_SECONDS, LIVENESS_TIMEOUTS * timeout)
         # One client drains the queues, job by job, and a backlog has no fixed size. So it gets more time for
         # as long as it finishes jobs, of which there are finitely many.
         while True:
@@ -427,6 +430,12 @@ class Simulation:
             if self._run_until(until, seconds):
                 return
             seconds *= 2
+        # A member whose transfer has only just ended still has to apply the entries after the snapshot.
+        grace = self.checkers.snapshot_installed_at + _CATCH_UP_TIMEOUTS * timeout - self.world.now
+        if grace > 0:
+            if self._run_until(until, grace):
+                return
+            seconds += grace
         self._end_with(f"{problem()} {seconds:.0f} s after everything was healed")
 
     def _client_error(self, message: str, error: BaseException | None) -> None:

@@ -14,6 +14,7 @@ The run ends as soon as an event reveals a violation.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
@@ -49,6 +50,7 @@ class Checkers:
     Attributes:
         logs: checks the members' logs, and records which entries are committed.
         machines: checks the members' state machines, and records the results of the commands.
+        snapshot_installed_at: when any member last installed a snapshot.
     """
 
     def __init__(self, log: EventLog, on_violation: Callable[[str], None]) -> None:
@@ -60,6 +62,7 @@ class Checkers:
         self.reads = ReadChecker(self.logs, on_violation)
         self.clock = ClockChecker(on_violation)
         self.archives = ArchiveChecker(lambda: self.logs.committed, on_violation)
+        self.snapshot_installed_at = -math.inf
         self._views: dict[str, CoreState] = {}
         self._changes: Counter[str] = Counter()
         """For each member, the number of configuration changes since the member was last checked."""
@@ -213,6 +216,7 @@ class Checkers:
 
     def _snapshot_installed(self, member: SimMember, event: trace.SnapshotInstalled) -> None:
         member.log("snap", f"installed to {event.index}")
+        self.snapshot_installed_at = member.world.now
         raft = member.runtime.raft  # type: ignore[union-attr]
         self.logs.installed(member.label, raft, event.index, event.term)
         self.durability.installed(member.label, event.index, event.term)
