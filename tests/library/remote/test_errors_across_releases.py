@@ -18,7 +18,15 @@ from oarlock.library.remote.json_calls import call_with_json
 from oarlock.server.processes import HOST, PortReservation
 from tests.library.remote import exception_samples
 from tests.library.remote.exception_samples import COMMANDS, RESULT_BYTES, Archive
-from tests.older_release import PEER_RELEASES, RELEASE, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, environment_of
+from tests.older_release import (
+    PEER_RELEASES,
+    RELEASE,
+    RELEASE_0_3,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    RELEASE_0_6,
+    environment_of,
+)
 from tests.polling import PATIENCE
 
 pytestmark = [pytest.mark.peers, pytest.mark.processes]
@@ -76,7 +84,10 @@ def test_every_exception_keeps_its_class_in_both_directions(commit: str, older: 
 
 @pytest.mark.parametrize(
     ("commit", "older_side"),
-    [(RELEASE_0_3, "client"), *product((RELEASE_0_4, RELEASE_0_5, RELEASE), ("client", "member"))],
+    [
+        (RELEASE_0_3, "client"),
+        *product((RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE), ("client", "member")),
+    ],
 )
 def test_commands_that_are_refused_for_their_large_results_are_retried(
     older: dict[str, str], older_side: str
