@@ -33,7 +33,7 @@ BUILDS_OF_0_1 = ("bd32c9a", "b0107f85")
 _ROOT = Path(__file__).parents[1]
 
 
-def extract(directory: Path, release: str = RELEASE) -> Path:
+def extract(directory: Path, release: str) -> Path:
     """Write a release's source to `directory`, and return the path to import it from.
 
     Skips the test if this clone of the repository lacks the history.

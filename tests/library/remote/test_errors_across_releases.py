@@ -18,15 +18,7 @@ from oarlock.library.remote.json_calls import call_with_json
 from oarlock.server.processes import HOST, PortReservation
 from tests.library.remote import exception_samples
 from tests.library.remote.exception_samples import COMMANDS, RESULT_BYTES, Archive
-from tests.older_release import (
-    PEER_RELEASES,
-    RELEASE,
-    RELEASE_0_3,
-    RELEASE_0_4,
-    RELEASE_0_5,
-    RELEASE_0_6,
-    environment_of,
-)
+from tests.older_release import PEER_RELEASES, RELEASE_0_3, environment_of
 from tests.polling import PATIENCE
 
 pytestmark = [pytest.mark.peers, pytest.mark.processes]
@@ -86,7 +78,7 @@ def test_every_exception_keeps_its_class_in_both_directions(commit: str, older: 
     ("commit", "older_side"),
     [
         (RELEASE_0_3, "client"),
-        *product((RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE), ("client", "member")),
+        *product([release.values[0] for release in PEER_RELEASES], ("client", "member")),
     ],
 )
 def test_commands_that_are_refused_for_their_large_results_are_retried(
