@@ -135,7 +135,7 @@ class Deployment:
         self._roster.update()
         self._readiness.update()
         self._router.update()
-        if self._runtime.failed.done() or self._runtime.removed.done():
+        if self._has_stopped():
             self._router.close()
         if self._gate.latest.build != self._in_force:
             self._in_force = self._gate.latest.build
