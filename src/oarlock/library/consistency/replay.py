@@ -15,6 +15,8 @@ from oarlock.library.consistency.past import Past, Rerun, install
 from oarlock.library.consistency.points import index_of, parse_point
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
 from oarlock.machine.backends.bytes import apply_inline
+from oarlock.machine.built_in.tenure import stamped
+from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import encode_switch
 from oarlock.raft.types import NO_SNAPSHOT
 from oarlock.storage import DiskSnapshots
@@ -59,9 +61,9 @@ def replay(
             archive if necessary, and runs no pending upgrades.
 
     Raises:
-        IncompatibleCode: A command behaves differently or is missing, or the snapshot is incompatible with
-            the class. The error message names the first incompatible command. With `until`, this is also
-            raised for a changed command whose effect no recorded checksum confirms.
+        IncompatibleCode: A command behaves differently or is missing, an upgrade fails, or the snapshot is
+            incompatible with the class. The error message names the first incompatible command. With `until`,
+            this is also raised for a changed command whose effect no recorded checksum confirms.
         UsageError: The data does not include `until`, or the member cannot tell the index of that time.
         StorageError: The files cannot be read, or lack some entries.
     """
@@ -81,7 +83,8 @@ def replay(
         commands = compared = 0
     index = adapter.applied_index
     if point is None:
-        _try_upgrades_and_snapshot(adapter)
+        _run_upgrades(adapter)
+        _try_snapshot(adapter)
     return Replayed(commands, compared, adapter.version, index)
 
 
@@ -113,10 +116,18 @@ def _is_one_run(past: Past) -> bool:
     )
 
 
-def _try_upgrades_and_snapshot(adapter: MachineAdapter) -> None:
-    index = adapter.applied_index + 1
-    if adapter.version < adapter.code_version:
-        apply_inline(adapter, [Command(index, 0, encode_switch(adapter.code_version))], index)
+def _run_upgrades(adapter: MachineAdapter) -> None:
+    index, wanted = adapter.applied_index + 1, adapter.code_version
+    if adapter.version >= wanted:
+        return
+    # In data with a build, a switch without the stamp of the last tenure would be void.
+    _, switch = stamped(decode_call(encode_switch(wanted)), adapter.extensions.tenure.stamp)
+    [outcome] = apply_inline(adapter, [Command(index, 0, switch)], index)
+    if adapter.version != wanted:
+        raise IncompatibleCode(f"the upgrades to version {wanted} have not run: {outcome}")
+
+
+def _try_snapshot(adapter: MachineAdapter) -> None:
     try:
         if adapter.snapshots_enabled:
             with closing(adapter.capture()) as capture:
