@@ -29,6 +29,7 @@ from oarlock.machine import at_version
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sim import StormFailed, storm
 from tests.deployments import banks
+from tests.library.fleet import fleet_in
 from tests.polling import PATIENCE, insist, until
 from tests.test_docs import ROOT, blocks
 
@@ -37,6 +38,12 @@ SECRET = "the secret of the guides' examples"
 
 def examples(page: str) -> list[str]:
     return blocks(ROOT / f"docs/{page}.md", "python")
+
+
+async def run(example: str, names: dict[str, Any]) -> None:
+    code = compile(example, "example", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
+    if (coroutine := eval(code, names)) is not None:
+        await coroutine
 
 
 class Reader:
@@ -53,10 +60,7 @@ class Reader:
 
     async def run(self, example: str, **names: Any) -> None:
         self.names.update(names)
-        flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
-        code = compile(self.with_free_ports(example), "example", "exec", flags, dont_inherit=True)
-        if (coroutine := eval(code, self.names)) is not None:
-            await coroutine
+        await run(self.with_free_ports(example), self.names)
 
     @contextlib.asynccontextmanager
     async def member(self, machine: Any) -> AsyncIterator[oarlock.Replica[Any]]:
@@ -104,7 +108,7 @@ async def test_the_inventory_runs_and_refuses_to_take_too_much(reader: Reader, c
 async def test_reads_watches_and_changes_show_the_stock(reader: Reader, capsys: Any) -> None:
     program, react, follow, _ = examples("guide/library/read-and-watch")
     await reader.run(program.replace("asyncio.run(main())", "await main()"))
-    assert capsys.readouterr().out == "2\n2\n2\nleft: 2\nleft: 1\nleft: 0\n"
+    assert capsys.readouterr().out == "2\n2\nleft: 2\nleft: 1\nleft: 0\n"
     inventory, shown = reader.names["Inventory"], []
     async with reader.member(inventory()) as replica:
         reacting = asyncio.create_task(reader.run(react, show=shown.append))
@@ -120,7 +124,38 @@ async def test_reads_watches_and_changes_show_the_stock(reader: Reader, capsys: 
         following.cancel()
 
 
-@pytest.mark.slow
+async def test_the_loop_over_changes_shows_the_stock_throughout_a_deployment(tmp_path: Path) -> None:
+    module = {"__name__": __name__}
+    await run(examples("guide/library/embed")[0], module)
+    inventory, react = module["Inventory"], examples("guide/library/read-and-watch")[1]
+    loops, screens = dict[str, asyncio.Task[None]](), dict[str, int]()
+
+    async def start(names: str, build: str) -> None:
+        await fleet.start(names, build=build)
+        await fleet.until_healthy()
+        for name in names:
+            own = {"replica": fleet[name], "show": partial(screens.__setitem__, name)}
+            loops[name] = tasks.create_task(run(react, module | own))
+
+    async def take_on_each_member() -> None:
+        for member in fleet.members.values():
+            async with await member.session() as session:
+                left = await session.submit(inventory.take, "oar", 1)
+            await until(lambda left=left: screens == dict.fromkeys("abc", left))
+
+    async with fleet_in(tmp_path) as fleet, asyncio.TaskGroup() as tasks:
+        fleet.machine, fleet.initial = inventory, "abc"
+        await start("abc", "old")
+        await fleet["a"].submit(inventory.add, "oar", 100)
+        for name in "abc":
+            loops[name].cancel()
+            await fleet.stop(name)
+            await start(name, "new")
+            await take_on_each_member()
+        for loop in loops.values():
+            loop.cancel()
+
+
 async def test_the_exporter_misses_nothing_across_a_failure_and_a_restart(reader: Reader) -> None:
     saved, outages = dict[int, str](), [ConnectionError()]
 

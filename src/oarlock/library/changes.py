@@ -4,7 +4,7 @@
 
     async for change in replica.changes():
         if "set" in change.commands or change.replaced:
-            print(replica.peek(Dict.copy))
+            print(await replica.query(Dict.copy))
 
 Changes are not queued. Each event covers all changes since the previous event. A slow reader therefore gets
 fewer events, builds up no backlog, and never delays the member.

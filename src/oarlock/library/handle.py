@@ -122,7 +122,7 @@ class ClusterHandle(Requests[M]):
         Example::
 
             async for change in replica.changes(after=0):
-                show(replica.peek(Inventory.left, "oar"))
+                show(await replica.query(Inventory.left, "oar"))
         """
         return StateChanges(
             self._access.next_change,

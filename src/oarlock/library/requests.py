@@ -209,6 +209,7 @@ class Requests(Generic[M]):
         use `query`.
 
         Raises:
+            Busy: This member stands by during a deployment with builds, so only `query` can read the state.
             Stopped: This member has stopped.
             UsageError: This is not a query of the state machine, or an argument or the result does not match
                 its annotation.

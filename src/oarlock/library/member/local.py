@@ -50,7 +50,6 @@ from oarlock.library.methods import Methods
 from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_state
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
-from oarlock.machine.clock import QueryClock
 from oarlock.machine.commands import CommandTable
 from oarlock.machine.values.calls import decode_call
 from oarlock.node.source import SOURCE, read_source
@@ -277,10 +276,7 @@ class LocalAccess(MemberAccess):
     def peek(self, question: QueryCall, timeout: float) -> Any:
         self.working()
         run = partial(run_query, question.machine, question.method, question.args, question.kwargs)
-        # A peek cannot wait for a tick, so it judges deadlines by this member's estimate of the time.
-        return self._own_loop.call(
-            lambda: self.frontend.reads.read(run, QueryClock(self.frontend.reads.time)), timeout
-        )
+        return self._own_loop.call(partial(self.frontend.reads.peek, run), timeout)
 
     def applied_index(self) -> int:
         self.running()

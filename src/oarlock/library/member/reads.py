@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, Stopped, UsageError
+from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, Stopped, UsageError, with_code
 from oarlock.host.clock import suspended
 from oarlock.host.timeouts import wait_for
 from oarlock.library.changes import StateChange, change_since
@@ -34,6 +34,10 @@ T = TypeVar("T")
 _log = logging.getLogger("oarlock.library")
 
 _UNVERIFIED = "this member's results differ from the majority's, and its state is being verified"
+_OUTDATED = (
+    "peek cannot read this member's state, which is out of date while it stands by for another build: use "
+    "query, which is forwarded"
+)
 _TICK = encode_close(0)
 _RETRY_SECONDS = 0.05
 _POLL_SECONDS = 30.0
@@ -209,6 +213,15 @@ class Reads:
         """Run a query on the local state, after checking that the state is readable."""
         self.check_readable()
         return self.machine.read(query, clock)
+
+    def peek(self, query: Callable[[], T]) -> T:
+        """Run a query at once. Raises `Busy` if the state lacks what this member's callers may have seen."""
+        # A forwarded call can return before this member has reached the entry at which it stands by.
+        is_behind = self.index > self.machine.applied_index and not self.runtime.is_faulty
+        if is_behind or self.runtime.stands_by:
+            raise with_code(Busy(_OUTDATED), "other_build")
+        # A peek cannot wait for a tick, so it judges deadlines by this member's estimate of the time.
+        return self.read(query, QueryClock(self.time))
 
     async def read_current(self, query: Callable[[], T], timeout: float, max_staleness: float = 0.0) -> T:
         """Run a query after `barrier`. If a deadline may have passed, first advance the cluster time."""
