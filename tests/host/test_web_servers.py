@@ -34,3 +34,19 @@ def test_a_worker_is_recycled_after_its_last_request(worker):
     assert not web_servers.is_worker_recycled()
     worker.nr = worker.max_requests
     assert web_servers.is_worker_recycled()
+
+
+def test_uvicorn_is_recycled_only_under_gunicorn_and_unless_it_is_told_to_stop(monkeypatch):
+    import uvicorn
+
+    server = uvicorn.Server(uvicorn.Config("app:app", limit_max_requests=5, log_config=None))
+    previous = signal.signal(signal.SIGTERM, server.handle_exit)
+    try:
+        server.server_state.total_requests = 5
+        assert not web_servers.is_worker_recycled()
+        monkeypatch.setenv("SERVER_SOFTWARE", "gunicorn/27")
+        assert web_servers.is_worker_recycled()
+        signal.raise_signal(signal.SIGTERM)
+        assert not web_servers.is_worker_recycled()
+    finally:
+        signal.signal(signal.SIGTERM, previous)

@@ -23,13 +23,16 @@ from oarlock.library.changes import StateChanges
 from oarlock.library.member import handover
 from oarlock.library.member.service import REQUESTS_MAX
 from oarlock.library.remote.failures import Failure
+from oarlock.library.shared import service
 from oarlock.library.type_reference import TypeReference
 from oarlock.server.processes import PortReservation
-from tests.polling import PATIENCE, eventually, until_started
+from tests.polling import PATIENCE, eventually, until, until_started
 from tests.shared_member import has_ended, member_in
 
 if type_reference.in_member:  # its process imports this file
     handover.HANDOVER_SECONDS = 0.1
+    if "LINGERS_FOR_LONG" in os.environ:
+        service.LINGER_SECONDS = 2 * PATIENCE
 
 
 class OutOfStock(Exception):
@@ -300,6 +303,65 @@ class Unprintable:
 
     def __repr__(self) -> str:
         raise RuntimeError("no text")
+
+
+def _has_stopped_cleanly(machine: Machine) -> bool:
+    """A killed member leaves its socket behind, and a small state has no snapshot before a stop."""
+    return not os.path.lexists(machine.directory / "SOCKET") and any(machine.directory.rglob("*.snap"))
+
+
+@pytest.mark.slow
+async def test_one_of_the_workers_that_close_together_waits_for_the_stop(machine: Machine) -> None:
+    workers = [machine.replica() for _ in range(4)]
+    for worker in workers:
+        await worker.start()
+        await worker.submit(Shop.run, "job")
+    await workers.pop().close()
+    assert not _has_stopped_cleanly(machine)
+    await asyncio.gather(*(worker.close() for worker in workers))
+    assert _has_stopped_cleanly(machine)
+
+
+@pytest.mark.slow
+async def test_a_worker_that_closes_while_its_member_restarts_waits_for_the_stop(machine: Machine) -> None:
+    async with machine.replica() as worker:
+        await worker.submit(Shop.run, "job")
+        machine.kill()
+        await until(lambda: not worker._access.link.is_connected)
+    assert _has_stopped_cleanly(machine)
+
+
+@pytest.mark.slow
+async def test_the_last_worker_of_a_build_waits_until_that_build_has_stopped(machine: Machine) -> None:
+    async with machine.replica(build="1") as old, machine.replica(build="2") as new:
+        await old.submit(Shop.run, "job")
+        before = set(machine.directory.rglob("*.snap"))
+        await old.close()
+        assert set(machine.directory.rglob("*.snap")) - before
+        assert await new.submit(Shop.run, "job") == 2
+
+
+@pytest.mark.slow
+async def test_a_member_lingers_only_if_a_successor_can_start_meanwhile(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("LINGERS_FOR_LONG", "1")
+    with monkeypatch.context() as patch:
+        patch.setenv("SERVER_SOFTWARE", "gunicorn/27")
+        reloaded = machine.replica()
+    await reloaded.start()
+    member = member_in(machine.directory)
+    closing = asyncio.create_task(reloaded.close())
+    await asyncio.wait([closing], timeout=0.3)
+    assert not closing.done()
+    async with asyncio.timeout(PATIENCE), machine.replica() as script:
+        await closing
+        await script.submit(Shop.run, "job")
+        link = script._access.link
+        link.loop.call_soon_threadsafe(link.channel.abort)  # To the member, this is a killed worker.
+        await script.submit(Shop.run, "job")
+        assert member_in(machine.directory) == member
+    assert _has_stopped_cleanly(machine)
 
 
 def test_an_exception_that_cannot_be_sent_completely_is_still_reported() -> None:

@@ -27,15 +27,19 @@ def _server_of(package: str) -> Any:
     return server if package in packages else None
 
 
+def is_under_gunicorn() -> bool:
+    """Return whether gunicorn runs this program, with any class of worker."""
+    return os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn")
+
+
 def _is_worker_stopping() -> bool:
     return not getattr(_server_of("gunicorn"), "alive", True)
 
 
 def _is_server_stopping() -> bool:
     # Under gunicorn, uvicorn reports an aborted start as a failed boot, which would end all workers.
-    is_in_worker = os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn")
     return _is_worker_stopping() or (
-        getattr(_server_of("uvicorn"), "should_exit", False) and not is_in_worker
+        getattr(_server_of("uvicorn"), "should_exit", False) and not is_under_gunicorn()
     )
 
 
@@ -47,6 +51,10 @@ def exit_if_worker_stops() -> None:
 
 def is_worker_recycled() -> bool:
     """Return whether this is a worker of gunicorn whose successor starts once it has exited."""
+    if is_under_gunicorn() and (server := _server_of("uvicorn")) is not None:
+        limit = getattr(getattr(server, "config", None), "limit_max_requests", None)
+        if limit is not None:
+            return bool(server.server_state.total_requests >= limit and not server.should_exit)
     worker = _server_of("gunicorn")
     return bool(getattr(worker, "nr", 0) >= getattr(worker, "max_requests", 1))
 

@@ -306,6 +306,8 @@ class Replica(ClusterHandle[M]):
         A leader first stops its job and transfers its leadership, so that the cluster need not wait for an
         election. The member then writes a snapshot, so that a restart with new code does not have to replay
         old commands. With a `build`, the last member that has the state first hands it over.
+
+        With ``shared=True``, only the last process that uses the member stops it, and waits for that.
         """
         await self._close()
 

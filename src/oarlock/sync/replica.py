@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from oarlock.errors import RequestError, Stopped
-from oarlock.host.concurrency.background import hold
+from oarlock.host.concurrency.background import allow_at_exit, hold
 from oarlock.host.concurrency.threads import Messenger, messenger
 from oarlock.host.web_servers import exit_if_worker_stops
 from oarlock.library.member.monitoring import check_health, make_collector
@@ -25,6 +25,7 @@ from oarlock.library.members import MemberInfo
 from oarlock.library.replica import M
 from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.monitoring.health import Health
+from oarlock.node.parting import STOP_SECONDS
 from oarlock.runtime.settings import RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.status import Status
 from oarlock.sync.background import wait, waits
@@ -128,6 +129,8 @@ class Replica(ClusterHandle[M]):
             bootstrap_expect=bootstrap_expect,
         )
         super().__init__(self._replica)
+        if build is not None:
+            allow_at_exit(STOP_SECONDS)  # Without its last snapshot, this build would have to run once more.
         self._shared = shared
         self._process = os.getpid()
         self._open: asyncio.Task[None] | None = None

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from oarlock.errors import OarlockError, RequestTimeout, Stopped, UsageError
 from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.host.concurrency.cleanups import shielded
+from oarlock.host.forks import keep_from_children
 from oarlock.host.web_servers import is_worker_recycled
 from oarlock.library import type_reference
 from oarlock.library.access import CLOSED, NOT_STARTED, ClusterView, MemberAccess
@@ -51,6 +52,8 @@ _ATTEMPTS_MAX = 6
 """Limit on connection attempts that end without a response, as happens while the member process exits."""
 _EXITING_SECONDS = 0.1
 """How long to wait for an exiting member process to stop listening. The wait grows with each attempt."""
+_RELEASE_SECONDS = 600.0
+"""How long a worker waits for the member's stop, which may hand over a large state and write a snapshot."""
 
 _started: set[SharedAccess] = set()
 """A program may start a member only to keep it running, and drop the `Replica`."""
@@ -76,7 +79,6 @@ class SharedLink(Link):
         self._start = encode(start)
         self._greeting = frame(0, start.greeting)
         self._accepted: Channel | None = None
-        self._heals = start.greeting.settings.origin.bootstrap_expect > 0
         self._batches: dict[int, asyncio.Task[CommandBatch]] = {}
         """The requests for commands by their index. Listeners that are equally far share one."""
 
@@ -118,7 +120,7 @@ class SharedLink(Link):
             await asyncio.wait([channel.closed])
         except asyncio.CancelledError:
             is_connected = self._accepted is channel and not channel.is_closed
-            if self._heals and is_connected and not is_worker_recycled():
+            if is_connected and not is_worker_recycled():
                 await self._wait_for_release(channel, connection)
             raise
         finally:
@@ -127,18 +129,32 @@ class SharedLink(Link):
             raise error
         return self._accepted is channel
 
+    async def _close(self) -> None:
+        if self.was_connected and not is_worker_recycled():
+            # The member may be restarting, and only a connected worker learns when it has stopped.
+            with suppress(OarlockError):
+                await self.connected(STOP_SECONDS)
+        await super()._close()
+
     async def _wait_for_release(self, channel: Channel, connection: socket.socket) -> None:
         """Close this side of the connection, and wait until the member has closed the other.
 
-        A container ends with its workers, so a member that has a vote to pass on holds the last one back.
+        A container ends with its workers, so the member holds the last one back until it has stopped.
         """
-        with suppress(OSError), connection.dup() as copy:  # `TimeoutError` is an `OSError`.
+        with suppress(OSError), connection.dup() as copy:
+            keep_from_children(copy)
             self._disconnected(channel)
             self._reject(Stopped(CLOSED))
             copy.shutdown(socket.SHUT_WR)
-            async with asyncio.timeout(STOP_SECONDS):
-                while await self.loop.sock_recv(copy, 1 << 16):
-                    pass
+            try:
+                async with asyncio.timeout(_RELEASE_SECONDS):
+                    while await self.loop.sock_recv(copy, 1 << 16):
+                        pass
+            except TimeoutError:
+                _log.warning(
+                    "the shared member has not stopped within %g s: keep its host running until it has",
+                    _RELEASE_SECONDS,
+                )
 
     def _on_notice(self, channel: Channel, notice: object) -> None:
         if isinstance(notice, Failure):
@@ -206,7 +222,7 @@ class SharedLink(Link):
 class SharedAccess(LinkAccess[SharedLink], MemberAccess):
     """Access to the member that the worker processes of one host share (``shared=True``).
 
-    The member shuts down when no process uses it.
+    The member shuts down when no process uses it, and the last one waits for that in `close`.
 
     Raises:
         UsageError: There is no data directory, or the member's process could not build the state machine.
@@ -221,8 +237,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         )
         self._start = Start(os.fsencode(self._directory), greeting, Program.current(), assembly.secrets)
         self._removals: Removals = {}
-        if assembly.origin.bootstrap_expect:
-            allow_at_exit(STOP_SECONDS)
+        allow_at_exit(STOP_SECONDS + _RELEASE_SECONDS)
         super().__init__(Interface(machine.backend.machine), assembly.limits.request_timeout)
 
     def _new_link(self) -> SharedLink:

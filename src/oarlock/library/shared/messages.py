@@ -9,6 +9,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
+from oarlock.host.web_servers import is_under_gunicorn
 from oarlock.library.access import ClusterView
 from oarlock.library.applied_commands import CommandBatch
 from oarlock.library.member.assembly import Assembly
@@ -42,6 +43,8 @@ class Hello(msgspec.Struct, frozen=True):
     """See `oarlock.library.source_code`."""
     files: dict[bytes, int] = {}
     """With a build: the worker's `imported_files`."""
+    may_overlap: bool = True
+    """Whether the worker's successor may start before the worker has exited, as in a reload of gunicorn."""
 
     @classmethod
     def of(cls, machine: TypeReference, assembly: Assembly, code: int = 0) -> Hello:
@@ -50,7 +53,7 @@ class Hello(msgspec.Struct, frozen=True):
         limits = msgspec.structs.replace(assembly.limits, request_timeout=seconds)
         secrets = None if assembly.secrets is None else assembly.secrets.public()
         settings = msgspec.structs.replace(assembly, data_dir=None, limits=limits, secrets=secrets)
-        return cls(machine, settings, code, imported_files() if assembly.build else {})
+        return cls(machine, settings, code, imported_files() if assembly.build else {}, is_under_gunicorn())
 
     def build_with(self, files: dict[bytes, int]) -> str:
         """Return the build of a member that has imported these files for this worker.

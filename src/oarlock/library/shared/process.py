@@ -114,6 +114,7 @@ async def _run(
     finally:
         access.refuse()
         await access.close()
+        remove_socket(directory)  # The worker may go on to copy or delete the directory.
         service.release_worker()
 
 

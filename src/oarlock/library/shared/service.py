@@ -53,6 +53,8 @@ class SharedService(Service):
         self._codes: dict[Connection, int] = {}
         """The checksum of each worker's code."""
         self._builds: dict[Connection, str] = {}
+        self._overlapping: set[Connection] = set()
+        """The workers with `Hello.may_overlap`."""
         self._early: set[Connection] = set()
         """The workers that have connected before the epoch was logged, and so may know an earlier one."""
         self._departure = access.started().departure
@@ -91,13 +93,15 @@ class SharedService(Service):
         connection.admin = self._access
         self._codes[connection] = worker.code
         self._builds[connection] = worker.build_with(self._files)
+        if worker.may_overlap:
+            self._overlapping.add(connection)
         if self._epoch is None:
             self._early.add(connection)
         self._timer.cancel()
         self._departure.is_near = False
-        self.release_worker()
         self._exit_if_outdated()
         if not self._exiting:
+            self.release_worker()
             connection.notify(frame(0, self._current_update()))
         self.connections[connection] = None
 
@@ -106,10 +110,12 @@ class SharedService(Service):
         self._early.discard(connection)
         self._builds.pop(connection, None)
         if self._codes.pop(connection, None) is not None and not self._exit.is_set():
-            if not self._codes:
-                self._timer = self._loop.call_later(self._linger, self._exit.set)
-                self._prepare_to_stop(connection)
             self._exit_if_outdated()
+            if not self._codes:
+                self._prepare_to_stop(connection)
+            elif self._exit.is_set():
+                self._hold(connection)
+        self._overlapping.discard(connection)
 
     def release_worker(self) -> None:
         """Let the last worker exit, because the member has stopped, or has another worker."""
@@ -120,9 +126,23 @@ class SharedService(Service):
     def _prepare_to_stop(self, last: Connection) -> None:
         self._departure.is_near = True
         expected = self._greeting.settings.origin.bootstrap_expect
-        if expected and may_pass_vote(self._access.started(), expected):
-            self._held = held = last.transport.get_extra_info("socket").dup()
+        is_waiting = self._hold(last)
+        # Lingering would only delay a successor that starts once the waiting worker has exited.
+        expects_worker = not is_waiting or last in self._overlapping
+        loses_vote = bool(expected) and may_pass_vote(self._access.started(), expected)
+        seconds = self._linger if expects_worker or loses_vote else 0.0
+        self._timer = self._loop.call_later(seconds, self._exit.set)
+
+    def _hold(self, connection: Connection) -> bool:
+        """Keep a worker's connection open until `release_worker`. Return whether the worker waits."""
+        try:
+            self._held = held = connection.transport.get_extra_info("socket").dup()
             keep_from_children(held)
+            # A waiting worker discards this byte. If the worker is gone, the call fails.
+            held.send(b"\0", getattr(socket, "MSG_NOSIGNAL", 0))
+        except OSError:
+            return False
+        return True
 
     def knows_epoch(self, connection: Connection) -> bool:
         return connection not in self._early
