@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock import CommandFailed, UsageError
+from oarlock import CommandFailed, DiskFailure, UsageError
 from oarlock.machine.clock import QueryClock
 from tests.settings import seed_or
 from tests.sqlite.members import Member, RollingScript, Script, SharingScript
@@ -184,6 +184,21 @@ def test_commands_share_a_commit_only_where_that_makes_no_difference(cls: Any, c
     member.adapter.backend.store.copy._writer.raw.set_trace_callback(seen.append)
     member.apply(*(member.encode(Script.run, [sql]) for sql in (ANN, "drop table notes", BOB, "select 1")))
     assert sum(each.startswith("commit") for each in seen) == commits
+
+
+@pytest.mark.parametrize("catches", [False, True])
+def test_a_batch_that_sqlite_has_rolled_back_stops_the_member(catches: bool) -> None:
+    """Otherwise, the earlier commands of the batch would be acknowledged without their rows."""
+    member = Member(RollingScript())
+    member.run(BOB)
+    member.adapter.backend.store.copy._may_share = (
+        True  # As if the check of the schema had missed a ROLLBACK.
+    )
+    with pytest.raises(DiskFailure, match="UNIQUE"):
+        member.apply(
+            member.encode(Script.run, [ANN]),
+            member.encode(Script.run, ["insert into parents values (3, 'bob')"], catches),
+        )
 
 
 def test_a_failed_read_keeps_no_query_at_an_old_state(member: Member) -> None:
