@@ -294,8 +294,9 @@ def test_a_full_database_is_never_a_result(way: str) -> None:
 
 def test_a_damaged_page_gets_into_no_snapshot_and_stops_the_member(tmp_path: Path) -> None:
     member = Member(Bank(), tmp_path).load(Member(Bank()).snapshot())
+    [(page,)] = member.machine.db.execute("select rootpage from sqlite_schema where name = 'accounts'")
     with next(tmp_path.glob("sqlite/*/state.db")).open("r+b") as file:
-        file.seek(4096)
+        file.seek((page - 1) * 4096)
         file.write(b"\xff" * 4096)
     with pytest.raises(CaptureFailed, match=r"damaged|malformed"):
         member.snapshot()
@@ -341,15 +342,17 @@ def test_a_lost_write_of_the_copy_fails_only_its_snapshot(
 
 
 @pytest.mark.parametrize(
-    ("free", "reason"), [([20_000], "twice the database's"), ([10**9, 10], "nearly full")]
+    ("free", "reason"),
+    [([20_000], "twice the database's"), ([10**9, 10], "nearly full"), ([10**9, 10**9, 10], "nearly full")],
 )
 def test_checksums_do_not_fill_the_disk(
     monkeypatch: pytest.MonkeyPatch, free: list[int], reason: str
 ) -> None:
     usage, left = shutil.disk_usage("."), iter(free)
-    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=next(left)))
-    with pytest.raises(CaptureFailed, match=reason):
-        Member(Bank()).sums()
+    with closing(Member(Bank()).adapter.backend.capture_state(0)) as capture:
+        monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=next(left)))
+        with pytest.raises(CaptureFailed, match=reason):
+            list(capture.add_checksums({}))
 
 
 def test_unchanged_code_can_give_a_follower_a_snapshot_before_its_replay_ends(tmp_path: Path) -> None:

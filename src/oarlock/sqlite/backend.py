@@ -124,7 +124,17 @@ class SqliteBackend(Backend):
                 results += dispatch(commands[len(results) : place], 0)
                 results += yield from self._switch(dispatch, command)
         self._is_busy = False
-        return results + dispatch(commands[len(results) :], applied_index)
+        results += dispatch(commands[len(results) :], applied_index)
+        self.store.copy.give_space_back()
+        if self.store.copy.space.is_rebuild_due():
+            yield TakesLong(self._rebuild)
+        return results
+
+    async def _rebuild(self, in_thread: InThread) -> list[Any]:  # compat-data: 0.7
+        self._is_busy = True
+        self.store.replace(await in_thread(self.store.rebuilt, self.store.copy))
+        self._is_busy = False
+        return []
 
     def _switch(self, dispatch: Dispatch, command: Command) -> Steps:
         self._has_migrated = False
@@ -198,7 +208,8 @@ class SqliteBackend(Backend):
         if (failure := self.store.copy.failure) is not None:
             raise CaptureFailed(str(failure)) from failure
         if self._is_busy:
-            raise CaptureFailed("an upgrade is running")
+            raise CaptureFailed("an upgrade is running, or the database is being compacted")
+        self.store.copy.give_space_back()  # Another capture may have prevented it after the last batch.
         return DatabaseCapture(self.store.copy, head)
 
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
@@ -222,6 +233,7 @@ class SqliteBackend(Backend):
                 raise IncompatibleCode(
                     f"{self.engine} cannot rebuild the indexes of {label} ({error}): run {head.engine}"
                 ) from None
+        copy.give_space_back()
         return DecodedSnapshot(
             Sessions.from_records(head.now, head.sessions),
             (copy, head.upgrades),

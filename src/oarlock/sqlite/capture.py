@@ -7,6 +7,7 @@ inside SQLite, without the GIL.
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import sqlite3
@@ -20,6 +21,7 @@ from oarlock.machine.snapshots.state_sums import StateSums
 from oarlock.sqlite.checksums import add_checksums
 from oarlock.sqlite.connection import code_of, connect
 from oarlock.sqlite.resources import Resources
+from oarlock.sqlite.space import WAL_BYTES
 from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
 
 _CHUNK_BYTES = 1 << 20
@@ -58,17 +60,20 @@ class DatabaseCapture:
     def chunks(self) -> Iterator[bytes]:
         with self._source.write_back, self._copied() as path:
             self._source.check_write_back()  # This follows the copying, to cover every page that it has read.
-            _check_pages(path)
+            check_pages(path)
             yield self._head
             with path.open("r+b") as file:
                 while chunk := file.read(_CHUNK_BYTES):
-                    self._check_open()
+                    self._check_progress(path, min(self.disk_bytes / 8, WAL_BYTES))
                     yield chunk
                 os.fsync(file.fileno())  # The copy may have lost a write, too.
 
     def add_checksums(self, sums: StateSums) -> Iterator[None]:
         with self._copied() as path, closing(connect(path)) as copy:
-            yield from add_checksums(copy, sums)
+            for _ in add_checksums(copy, sums):
+                # The scratch table in the copy may use its share of the room.
+                self._check_progress(path, self.disk_bytes * 3 / 4 - path.stat().st_size)
+                yield
 
     def copy_to(self, path: Path) -> None:
         """Write the state to a new file, as a database that needs no other files. Blocks."""
@@ -76,7 +81,11 @@ class DatabaseCapture:
             raise CaptureFailed("the capture was abandoned")
         with self._reporting(), held:
             with closing(connect(path)) as copy:
-                self._reader.backup(copy, pages=_STEP_PAGES, progress=lambda *_: self._check_progress(path))
+                self._reader.backup(
+                    copy,
+                    pages=_STEP_PAGES,
+                    progress=lambda *_: self._check_progress(path, self.disk_bytes / 4),
+                )
             with closing(connect(path)) as copy:
                 copy.execute("pragma journal_mode = delete")
 
@@ -84,15 +93,12 @@ class DatabaseCapture:
         self._is_closed = True
         self._held.release()
 
-    def _check_open(self) -> None:
+    def _check_progress(self, path: Path, free_bytes_min: float) -> None:
         if self._is_closed:
             raise CaptureFailed("the capture was abandoned")
-
-    def _check_progress(self, path: Path) -> None:
-        self._check_open()
-        # SQLite's WAL or another capture may be taking the room that commands need.
-        if shutil.disk_usage(path).free < self.disk_bytes / 4:
-            raise OSError("the disk is nearly full")
+        # The database and the log grow meanwhile, and a command that finds no room stops the member.
+        if shutil.disk_usage(path).free < free_bytes_min:
+            raise OSError(errno.ENOSPC, "the disk is nearly full")
 
     @contextmanager
     def _copied(self) -> Iterator[Path]:
@@ -100,7 +106,7 @@ class DatabaseCapture:
         with self._reporting():
             # All members compute checksums at once. If that filled their disks, all of them would stop.
             if shutil.disk_usage(parent).free < self.disk_bytes:
-                raise OSError("the disk needs free space of twice the database's size")
+                raise OSError(errno.ENOSPC, "the disk needs free space of twice the database's size")
             path = Path(mkdtemp(prefix=PREFIX, dir=parent), "copy.db")
             try:
                 self.copy_to(path)
@@ -116,7 +122,7 @@ class DatabaseCapture:
             raise CaptureFailed(f"cannot copy {self._source.path}: {error}") from error
 
 
-def _check_pages(path: Path) -> None:
+def check_pages(path: Path) -> None:
     """Keep a damaged database out of a snapshot, which would replace the log that can still rebuild it."""
     with closing(connect(path)) as copy:
         copy.execute("pragma ignore_check_constraints = on")

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import shutil
 import sqlite3
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 from oarlock.errors import Stopped, UsageError
 from oarlock.host.durability import sync, sync_directory
 from oarlock.sqlite.connection import disk_failure
+from oarlock.sqlite.rebuild import rebuild
 from oarlock.sqlite.schema import check_unedited, statements_in
 from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
 
@@ -85,6 +87,20 @@ class Store:
 
     def load(self, chunks: Iterable[bytes]) -> WorkingCopy:
         """Create a working copy from the bytes of a database, in any thread."""
+
+        def fill(path: Path) -> None:
+            with path.open("wb") as file:
+                file.writelines(chunks)
+
+        return self._create(fill)
+
+    def rebuilt(self, source: WorkingCopy) -> WorkingCopy:  # compat-data: 0.7
+        """Return an equal working copy that can shrink, or else `source` itself. Blocks."""
+        with source.space.attempt():
+            return self._create(partial(rebuild, source))
+        return source
+
+    def _create(self, fill: Callable[[Path], None]) -> WorkingCopy:
         if self._is_closed:
             raise Stopped(f"the database of this {self.label} was closed with its replica")
         if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
@@ -92,7 +108,7 @@ class Store:
                 f"{self.label} needs SQLite 3.37 or later, but this Python has {sqlite3.sqlite_version}"
             )
         try:
-            copy = WorkingCopy(self._directory, chunks, has_member=self._has_member)
+            copy = WorkingCopy(self._directory, fill, has_member=self._has_member)
         except (OSError, sqlite3.Error) as error:
             raise disk_failure(self._directory or Path("TMPDIR"), error) from error
         if self.reverses_rows:
@@ -115,7 +131,7 @@ class Store:
 
     def replace(self, copy: WorkingCopy | None) -> None:
         """Delete the working copy, and continue with another one, or with the initial state."""
-        if self.existing is not None:
+        if self.existing is not None and self.existing is not copy:
             self.existing.close()
         self.existing = copy
 

@@ -29,6 +29,7 @@ from oarlock.sqlite.migrations import rebuild_computed_indexes, run_upgrade
 from oarlock.sqlite.resources import Resources
 from oarlock.sqlite.rules import PRIVATE
 from oarlock.sqlite.schema import quoted, tables_of
+from oarlock.sqlite.space import WAL_BYTES, Space
 from oarlock.sqlite.statements import examine
 from oarlock.sqlite.write_back import WriteBack
 
@@ -38,8 +39,6 @@ PREFIX = "oarlock-sqlite-"
 """How the name of each directory with a disposable database begins."""
 _CHECKPOINT_PAGES = 8000
 """A checkpoint copies each changed page only once, so rare checkpoints do less work."""
-_WAL_BYTES = 40 << 20
-"""What SQLite's WAL file shrinks to after a large transaction."""
 _RESET = f"replace into {PRIVATE}.oarlock_reset values ({{}})"
 """Sets last_insert_rowid() and changes(), which a restarted member would not remember."""
 
@@ -49,7 +48,7 @@ class WorkingCopy:
 
     Args:
         parent: Where to create that directory; None for the system's temporary directory.
-        chunks: The content of the file.
+        fill: Writes the database into the empty file.
         has_member: Whether a member will close it. Otherwise, it is also deleted when the process exits.
 
     Attributes:
@@ -60,7 +59,7 @@ class WorkingCopy:
         OSError, sqlite3.Error, DiskFailure: The database cannot be created.
     """
 
-    def __init__(self, parent: Path | None, chunks: Iterable[bytes], *, has_member: bool) -> None:
+    def __init__(self, parent: Path | None, fill: Callable[[Path], None], *, has_member: bool) -> None:
         self.holds: set[object] = set()
         self._has_checkpoints: bool | None = None
         self._writing, self._reading = threading.Lock(), threading.RLock()
@@ -72,14 +71,15 @@ class WorkingCopy:
             self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), "state.db")
             opened.callback(shutil.rmtree, self.path.parent, ignore_errors=True)
             self.write_back = opened.enter_context(WriteBack())
-            with self.path.open("wb") as file:
-                self.write_back.watch(self.path)
-                file.writelines(chunks)
+            self.path.touch()
+            self.write_back.watch(self.path)
+            fill(self.path)
             self._writer = writer = Connection(self.path, writes=True)
             opened.callback(writer.close)
+            writer.run("pragma auto_vacuum = incremental")  # An existing file without it ignores this.
             if writer.run("pragma journal_mode = wal") != [("wal",)]:
                 raise OSError("this file system does not support SQLite's WAL mode")
-            writer.run(f"pragma journal_size_limit = {_WAL_BYTES}")
+            writer.run(f"pragma journal_size_limit = {WAL_BYTES}")
             writer.run("pragma foreign_keys = on")
             writer.run(f"attach ':memory:' as {PRIVATE}")
             writer.run(f"pragma {PRIVATE}.page_size = 512")  # Each savepoint copies this page.
@@ -89,6 +89,8 @@ class WorkingCopy:
             writer.run("pragma schema_version")  # The first read creates the WAL's files.
             self.write_back.watch(Path(f"{self.path}-wal"))
             self.write_back.watch(Path(f"{self.path}-shm"))
+            self.space = Space(self.path, writer)
+            self.space.adapt_to_disk()
             self._resources = Resources(opened.pop_all(), at_exit=not has_member)
 
     @property
@@ -122,6 +124,14 @@ class WorkingCopy:
         except OSError as error:
             self._writer.failure = self.failure or disk_failure(self.path, error)
             raise
+
+    def give_space_back(self) -> None:
+        """Shrink the files, unless a capture still reads an old state. Blocks."""
+        if self.failure is None and not self._writer.raw.in_transaction:
+            with self._writing:
+                if not self.holds:
+                    self.space.give_back()
+                self.space.adapt_to_disk()
 
     # ---- Statements and queries
 
@@ -307,3 +317,4 @@ class WorkingCopy:
         """Move the changes from SQLite's WAL into the database, so that no command has to. Blocks."""
         with self._writing:
             self._writer.run("pragma main.wal_checkpoint(passive)")
+        self.give_space_back()
