@@ -299,11 +299,8 @@ async def test_a_leader_replaces_a_damaged_snapshot_that_a_follower_needs() -> N
         data[10] ^= 1
         leader.files.overwrite(SNAPSHOTS / name, bytes(data))
         await follower.start()
-        await asyncio.sleep(4 * ELECTION_TIMEOUT)
-        assert not follower.machine.installed, "there was nothing good to install"
-        await leader.runtime.submit(b"something new")
         await until(lambda: bool(follower.machine.installed), 30)
-        assert len(await settle(cluster)) == 201
+        assert len(await settle(cluster)) == 200
 
 
 @pytest.mark.slow

@@ -52,7 +52,7 @@ class SnapshotState:
         self.newest = newest
         """The newest durable snapshot. The log on disk always has all entries after this snapshot."""
         self.damaged: Index = 0
-        """Index of the last snapshot that was found to be corrupt."""
+        """Index of the last snapshot that was found to be corrupt or missing; 0 once it is replaced."""
         self.describing: Index = 0
         """Index of the snapshot that is being written, or 0."""
         self.backing_off = False
@@ -82,7 +82,7 @@ class SnapshotState:
 
     @property
     def intact(self) -> StoredSnapshot | None:
-        """The newest durable snapshot, unless it is corrupt."""
+        """The newest durable snapshot, unless it is corrupt or missing."""
         damaged = self.newest is not None and self.newest.snapshot.index == self.damaged
         return None if damaged else self.newest
 
@@ -128,11 +128,11 @@ class SnapshotState:
         snapshot_permits.request(self._raft, done=True)
 
     def found_damaged(self, index: Index) -> None:
-        """Stop offering the snapshot of `index`, which is corrupt.
+        """Stop offering the snapshot of `index`, which is corrupt or missing.
 
-        If a follower needs a snapshot, `Ready.take_snapshot` asks for a newer one.
+        If a follower needs a snapshot, `Ready.take_snapshot` asks for another one.
         """
-        self.damaged = index
+        self.damaged = max(self.damaged, index)
         for progress in self._raft.progress.values():
             transfer = progress.snapshot_transfer
             if transfer.source == NOBODY and transfer.offered and transfer.offered.snapshot.index == index:
@@ -185,10 +185,11 @@ class SnapshotState:
             )
 
     def _take_newer(self, stored: StoredSnapshot) -> bool:
-        """Remember a durable snapshot if it is newer than the previous one. Return whether it is."""
-        newer = self.newest is None or stored.snapshot.index > self.newest.snapshot.index
+        """Remember a durable snapshot if it is newer, or replaces a damaged one. Return whether it does."""
+        index, known = stored.snapshot.index, 0 if self.newest is None else self.newest.snapshot.index
+        newer = self.newest is None or index > known or index == known == self.damaged
         if newer:
-            self.newest = stored
+            self.newest, self.damaged = stored, 0
         return newer
 
 

@@ -133,6 +133,9 @@ class SnapshotStorage(Protocol):
     """Stores the snapshots of one member durably, both those that it wrote and those that it received.
 
     Snapshots are written atomically. The newest snapshot is kept until a newer one is durable.
+
+    If a storage has a true attribute `may_lose_files`, the runtime polls its blocking `is_missing(index)`.
+    A snapshot that is missing or corrupt may be written again with the same index.
     """
 
     def load(self) -> StoredSnapshot | None:

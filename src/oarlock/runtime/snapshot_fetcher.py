@@ -50,6 +50,7 @@ from oarlock.runtime.pacing import throttled
 from oarlock.runtime.ports import SnapshotReceiver, SnapshotStorage, Transport
 from oarlock.runtime.recovery import prepare
 from oarlock.runtime.settings import Host
+from oarlock.runtime.snapshot_serving import is_missing
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -222,6 +223,8 @@ class SnapshotFetcher:
         index = offer.snapshot.index
         try:
             fetched = self._stored is not None and _content(self._stored) == _content(offer)
+            if fetched and await is_missing(storage, index, self._in_thread):
+                fetched = False
             if not fetched and (problem := await self._fetch(storage, offer)):
                 return problem, _NEXT_OFFER_SECONDS
             if self._unload is not None and self._then is None and offer.size >= DEFERRED_BYTES_MIN:

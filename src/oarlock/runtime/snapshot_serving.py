@@ -1,16 +1,27 @@
-"""Keeps track of the snapshots that followers are fetching, so that they are not deleted too early."""
+"""Keeps track of stored snapshots: those that followers are fetching, and those that are lost."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from typing import Any
 
 from oarlock.errors import CorruptSnapshot
+from oarlock.machine import InThread
 from oarlock.raft import Index
 from oarlock.runtime.ports import SnapshotReader
 
 _RESUME_SECONDS = 60.0
 """How long a snapshot is kept for a follower whose transfer was interrupted."""
+
+
+def may_lose_files(storage: object) -> bool:
+    return getattr(storage, "may_lose_files", False)
+
+
+async def is_missing(storage: Any, index: Index, in_thread: InThread) -> bool:
+    """Return whether somebody has deleted a stored snapshot; False if the storage cannot tell."""
+    return may_lose_files(storage) and bool(await in_thread(storage.is_missing, index))
 
 
 class ServedSnapshots:

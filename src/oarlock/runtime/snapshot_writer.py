@@ -14,6 +14,9 @@ with its present code before this start. Other entries are not sent if a loaded 
 If a snapshot cannot be written, because the disk is full or the user's code raises an exception, the member
 retries later, and the log grows until then. Any other failure of the disk stops the member.
 
+A snapshot whose file is missing or corrupt is replaced at once, because the member could not restart with it,
+and the state that it still has may be the only copy.
+
 If there is little space for the log, snapshots are written more often than usual. If the log has nearly
 reached its maximum size, or the disk is full, the member writes a snapshot without waiting for the leader's
 permission.
@@ -45,7 +48,7 @@ from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.pacing import throttled
 from oarlock.runtime.ports import LogStorage, SnapshotReader, SnapshotStorage
 from oarlock.runtime.settings import Host, SnapshotPolicy
-from oarlock.runtime.snapshot_serving import ServedSnapshots
+from oarlock.runtime.snapshot_serving import ServedSnapshots, is_missing, may_lose_files
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -57,6 +60,8 @@ _FULL_DISK_DIVISOR = 4
 _PERMIT_RETRY_TIMEOUTS = 2.0
 """Election timeouts to wait before the member asks the leader again for permission to write a
 snapshot."""
+_FILE_CHECK_SECONDS = 5.0
+"""How often the member checks that its snapshot still exists."""
 _CHECK_BYTES = 16 << 10
 """How far the log may grow between two checks of its space. A check visits every segment."""
 _ENTRY_BYTES = 512
@@ -78,7 +83,7 @@ class SnapshotWriter:
     Args:
         storage: stores the snapshots. If `storage` is None, the member writes no snapshots, and keeps the
             whole log.
-        newest: the newest durable snapshot, written or received, or None.
+        newest: the newest durable snapshot, written or received; None if there is none, or it is damaged.
     """
 
     raft: Raft
@@ -94,6 +99,8 @@ class SnapshotWriter:
         self._clock = self.host.clock
         self.taken_at: float | None = None
         """When `newest` was written or installed; None if that was before startup."""
+        self.problem = ""
+        """Why snapshots are failing, or why the newest one is unusable; "" after the next success."""
         self._entries = 0
         """Number of entries applied since `newest`."""
         self._bytes = 0
@@ -125,6 +132,7 @@ class SnapshotWriter:
         self._served = ServedSnapshots(self._clock, self._on_damage)
         self._space_timer: asyncio.TimerHandle | None = None
         """When to check again whether the log is running out of disk space."""
+        self._watching = self._loop.create_task(self._watch_file()) if may_lose_files(self.storage) else None
         if self.storage is not None:
             self._space_timer = self._loop.call_later(self.policy.retry_after, self._check_space)
 
@@ -213,11 +221,10 @@ class SnapshotWriter:
     def _request_if_due(self) -> None:
         """If a snapshot is due, ask the leader for permission to write it, and schedule a retry."""
         size = 0 if self.newest is None else self.newest.size
-        if self._log_needs_space():
+        if self._log_needs_space() or self.needs_replacement:
             self.take()
         elif (
-            self._newest_is_damaged()
-            or is_due(self.policy, self._entries, self._bytes, size)
+            is_due(self.policy, self._entries, self._bytes, size)
             or self._bytes >= self.log_storage.bytes_max / 8
         ):
             self.raft.snapshots.request_permit(self._clock())
@@ -225,7 +232,7 @@ class SnapshotWriter:
 
     async def renew_permit(self) -> bool:
         """Ask a new leader once to permit the snapshot that has begun, and return whether it may go on."""
-        if self._writing is None or self._log_needs_space():
+        if self._writing is None or self._log_needs_space() or self.needs_replacement:
             return True
         self._permitted.clear()
         self.raft.snapshots.request_permit(self._clock())
@@ -252,26 +259,45 @@ class SnapshotWriter:
         The usual check only runs when an entry is applied, which may not happen while the log is full.
         """
         self._space_timer = self._loop.call_later(self.policy.retry_after, self._check_space)
-        if self._writing is None and self._log_needs_space():
+        if self._writing is None and (self._log_needs_space() or self.needs_replacement):
             self.take()
 
-    def _newest_is_damaged(self) -> bool:
-        """Return whether the newest snapshot is corrupt, and entries after it have been applied."""
-        newest, raft = self.newest, self.raft
-        return newest is not None and newest.snapshot.index == raft.snapshots.damaged < raft.applied_index
+    @property
+    def needs_replacement(self) -> bool:
+        """Whether the newest snapshot is missing or corrupt, and the state includes all that it covered."""
+        snapshots = self.raft.snapshots
+        return snapshots.intact is None and 0 < snapshots.damaged <= self.raft.applied_index
+
+    async def _watch_file(self) -> None:
+        while True:
+            await asyncio.sleep(_FILE_CHECK_SECONDS)
+            await self.check_file()
+
+    async def check_file(self) -> None:
+        """Find out whether the newest snapshot still exists. If not, the loop's next turn replaces it."""
+        stored = self.raft.snapshots.intact
+        if stored is None or not await is_missing(self.storage, stored.snapshot.index, self.host.in_thread):
+            return
+        if stored is self.raft.snapshots.intact:  # Otherwise, it was replaced meanwhile.
+            self._on_missing(stored.snapshot.index)
+
+    def _on_missing(self, index: Index) -> None:
+        self._replace_damaged(index, f"the file of the snapshot up to index {index} was deleted or truncated")
 
     def _on_damage(self, index: Index, error: CorruptSnapshot) -> None:
         """Handle corruption found while serving a snapshot. Called in a worker thread."""
-        self._loop.call_soon_threadsafe(self._replace_damaged, index, error)
+        self._loop.call_soon_threadsafe(self._replace_damaged, index, str(error))
 
-    def _replace_damaged(self, index: Index, error: CorruptSnapshot) -> None:
-        if self._closed or index <= self.raft.snapshots.damaged:
+    def _replace_damaged(self, index: Index, problem: str) -> None:
+        snapshots = self.raft.snapshots
+        if self._closed or snapshots.newest is None or index > snapshots.newest.snapshot.index:
             return
-        _log.error("%s; will write a new snapshot once another command is applied", error)
-        self.raft.snapshots.found_damaged(index)
-        self._bytes_until_check = 0
-        if self._timer is None and self._writing is None:
-            self._request_if_due()
+        was_intact = snapshots.intact is not None
+        snapshots.found_damaged(index)  # This also withdraws the offers of an older snapshot.
+        if was_intact and snapshots.intact is None:
+            _log.error("%s; writing a new snapshot, which this member needs to restart", problem)
+            self.newest, self.problem = None, problem
+            self._set_timer(0)
         self.host.wake()
 
     def _set_timer(self, seconds: float) -> None:
@@ -423,15 +449,18 @@ class SnapshotWriter:
         elif not isinstance(error, DiskFull):
             self._delay = delay = max(delay, min(2 * self._delay, _RETRY_SECONDS_MAX))
             self.raft.snapshots.backing_off = True
+        problem = str(error) if isinstance(error, OarlockError) else f"{type(error).__name__}: {error}"
+        # A plain `OarlockError` means that the member is halted, which says nothing about its snapshots.
+        if is_fault := not is_transient and type(error) is not OarlockError:
+            self.problem = problem
         if any(each.snapshot_transfer.required_index for each in self.raft.progress.values()):
-            # A plain `OarlockError` means that the member is halted, which says nothing about its snapshots.
-            if not is_transient and type(error) is not OarlockError:
+            if is_fault:
                 self._count_failure_for_empty_member()
             self._delay = 0.0
             delay = self.policy.retry_after / (1 if self.raft.snapshots.is_failing else 5)
         _log.warning(
             "cannot write a snapshot, so the log keeps growing: %s; next attempt in %.3g s",
-            error if isinstance(error, OarlockError) else f"{type(error).__name__}: {error}",
+            problem,
             delay,
             exc_info=None if isinstance(error, OarlockError) else error,
         )
@@ -481,13 +510,19 @@ class SnapshotWriter:
             self.host.fail(error)
 
     def _set_newest(self, stored: StoredSnapshot) -> None:
-        self.newest = stored
+        self.newest, self.problem = stored, ""
         self.taken_at = self._clock()
 
     def open(self, index: Index) -> SnapshotReader | None:
         """Open a snapshot for a follower: see `Transport.serve_snapshots`."""
         reader = None if self.storage is None else self.storage.open(index)
-        return None if reader is None else self._served.watch(index, reader)
+        if reader is not None:
+            return self._served.watch(index, reader)
+        # The newest one is left to `check_file`, in which the storage also prepares for the replacement.
+        newest = self.raft.snapshots.newest
+        if self._watching is None or (newest is not None and index < newest.snapshot.index):
+            self._on_missing(index)
+        return None
 
     async def close(self) -> None:
         """Abandon the snapshot that is being written. Idempotent."""
@@ -497,5 +532,7 @@ class SnapshotWriter:
                 timer.cancel()
         if self._writing is not None and self._is_capturing:
             self._writing.cancel()
-        if tasks := [task for task in (self._writing, self._pruning) if task is not None]:
+        if self._watching is not None:
+            self._watching.cancel()
+        if tasks := [task for task in (self._writing, self._pruning, self._watching) if task is not None]:
             await asyncio.wait(tasks)

@@ -192,6 +192,9 @@ class MemoryFiles:
             durable.
     """
 
+    is_private = True
+    """No other program can delete these files."""
+
     def __init__(self, before: Before | None = None) -> None:
         self.before: Before = before or (lambda operation, path: None)
         self.partial: Random | None = None

@@ -21,6 +21,7 @@ import logging
 import re
 import threading
 from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 
 from oarlock.errors import CorruptSnapshot, DataDirError, DiskFull, StorageError, WireError, invariant
@@ -67,6 +68,8 @@ class DiskSnapshots:
         self._archive = None if space is None else space.archive
         self._directory = directory
         self._files: Files = RealFiles() if files is None else files
+        self.may_lose_files = not getattr(self._files, "is_private", False)
+        """Whether others can delete the files, so that `is_missing` is worth polling."""
         self._block_bytes = block_bytes
         self._stored: dict[Index, tuple[StoredSnapshot, int]] = {}
         """The complete snapshots, with their block sizes."""
@@ -152,10 +155,11 @@ class DiskSnapshots:
                 self._files.remove(self._directory / name)
 
     def _retire(self, index: Index) -> None:
-        if self._archive is None:
-            self._files.remove(self._path(index))
-        else:
-            self._archive.retire(self._path(index), index)
+        with suppress(FileNotFoundError):  # Somebody else has deleted it.
+            if self._archive is None:
+                self._files.remove(self._path(index))
+            else:
+                self._archive.retire(self._path(index), index)
 
     def _want_archived(self, index: Index) -> None:
         if self._archive is not None:
@@ -209,8 +213,10 @@ class DiskSnapshots:
             self._publish(temporary, stored)
         except OSError as error:
             raise self._failure(error, temporary) from error
-        except Exception:
+        except Exception as error:
             self._discard(temporary)
+            if getattr(error.__cause__, "errno", None) in FULL and self._space is not None:
+                self._space.clear_archive()  # The state machine lacks the room for files of its own.
             raise
         finally:
             if self._space is not None:
@@ -230,6 +236,26 @@ class DiskSnapshots:
             return None
         except OSError as error:
             raise snapshot_failure(error, path) from error
+
+    def is_missing(self, index: Index) -> bool:
+        """Return whether somebody has deleted or truncated a snapshot's file. Blocks.
+
+        If so, this prepares for the replacement, because the directory and the reserve may be gone as well.
+        Any other error of the disk is left to the next write.
+        """
+        with self._naming, suppress(OSError, StorageError):
+            if (found := self._stored.get(index)) is None:
+                return False
+            stored, block_bytes = found
+            with suppress(FileNotFoundError), closing(self._files.open(self._path(index))) as file:
+                if file.size() > data_bytes(stored.size, block_bytes):
+                    return False
+            if self._directory.name not in self._files.list_dir(self._directory.parent):
+                self._files.make_dir(self._directory)
+            if self._space is not None and RESERVE_NAME not in self._files.list_dir(self._directory):
+                self._space.has_reserve = False
+            return True
+        return False
 
     def receive(self, snapshot: Snapshot, size: int, checksum: int) -> DiskReceiver:
         """Start or resume a transfer: see `oarlock.runtime.ports.SnapshotStorage.receive`.

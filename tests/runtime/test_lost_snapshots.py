@@ -1,0 +1,74 @@
+"""Somebody deletes the snapshots of running members, on virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from oarlock.storage.memory_files import MemoryFiles
+from tests.runtime.cluster import SNAPSHOTS, Cluster, Node
+from tests.runtime.test_snapshots import SOON, settle, without_a_follower, write
+from tests.runtime.virtual_time import until
+
+
+@pytest.fixture(autouse=True)
+def exposed_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MemoryFiles, "is_private", False, raising=False)
+
+
+def delete_snapshots(*nodes: Node) -> None:
+    for node in nodes:
+        for name in node.files.list_dir(SNAPSHOTS):
+            node.files.remove(SNAPSHOTS / name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_polled", [True, False])
+async def test_a_follower_of_an_idle_cluster_gets_a_new_snapshot(monkeypatch: Any, is_polled: bool) -> None:
+    monkeypatch.setattr(MemoryFiles, "is_private", not is_polled)
+    async with Cluster(policy=SOON) as cluster:
+        follower, _ = await without_a_follower(cluster)
+        delete_snapshots(*(each for each in cluster.nodes.values() if each is not follower))
+        await follower.start()
+        assert len(await settle(cluster)) == 200
+
+
+async def test_a_snapshot_is_replaced_each_time_that_it_is_deleted_or_truncated() -> None:
+    async with Cluster(size=1, policy=SOON) as cluster:
+        node = await cluster.leader()
+        await write(node, 30)
+        await node.runtime.write_snapshot()
+        [name] = node.files.list_dir(SNAPSHOTS)
+        content = node.files.contents(SNAPSHOTS / name)
+        for lose in (node.files.remove, lambda path: node.files.overwrite(path, b""), node.files.remove):
+            lose(SNAPSHOTS / name)
+            await asyncio.sleep(6)
+            assert node.files.contents(SNAPSHOTS / name) == content
+
+
+async def test_a_deleted_snapshot_is_no_obstacle_to_pruning(caplog: Any) -> None:
+    async with Cluster(size=1, policy=SOON) as cluster:
+        node = await cluster.leader()
+        await write(node, 30)
+        delete_snapshots(node)
+        await write(node, 30)
+        assert node.files.list_dir(SNAPSHOTS)
+        assert "cannot delete" not in caplog.text
+
+
+@pytest.mark.slow
+async def test_a_snapshot_that_is_deleted_before_it_is_loaded_is_fetched_again(monkeypatch: Any) -> None:
+    async with Cluster(policy=SOON) as cluster:
+        follower, _ = await without_a_follower(cluster)
+        await follower.start()
+        prepare = follower.machine.prepare
+
+        def delete_first(chunks: Any) -> Any:
+            monkeypatch.setattr(follower.machine, "prepare", prepare)
+            delete_snapshots(follower)
+            return prepare(chunks)
+
+        monkeypatch.setattr(follower.machine, "prepare", delete_first)
+        await until(lambda: bool(follower.machine.installed), 30)
