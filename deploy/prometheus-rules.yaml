@@ -34,6 +34,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is too slow or full, so this member cannot be the leader"
+      - alert: OarlockSnapshotsFail
+        expr: oarlock_snapshot_failing{job="oarlock"} == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write a snapshot, so its log grows until the disk is full"
+          description: "`oarlock doctor` gives the reason. Backups and deployments may fail, too."
       - alert: OarlockFollowerLags
         expr: oarlock_follower_lag_entries{job="oarlock"} > 100000
         for: 10m

@@ -45,3 +45,12 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="OarlockTwoClusters"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'oarlock_snapshot_failing{job="oarlock",instance="a"}', values: 0 1 1 0 1x10}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 8m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="OarlockSnapshotsFail"}', value: 1}

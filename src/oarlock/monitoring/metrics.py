@@ -67,6 +67,8 @@ def member_metrics(status: Status) -> Iterator[Metric]:
     yield from _consensus(status)
     yield from _peers(status)
     yield from _machine(status)
+    problem = status.machine and status.machine.snapshot_problem
+    yield gauge("oarlock_snapshot_failing", "Whether the last snapshot failed.", bool(problem))
     yield histogram_family(
         "etcd_network_peer_round_trip_time_seconds",
         "Round-trip time to a peer, on the connection that carries the messages.",
@@ -104,9 +106,6 @@ def _machine(status: Status) -> Iterator[Metric]:
     yield gauge("oarlock_machine_halted", "Whether this member is halted.", bool(machine.halted))
     yield gauge(
         "oarlock_machine_quarantined_states", "Diverged states in quarantine.", len(machine.quarantined)
-    )
-    yield gauge(
-        "oarlock_snapshot_failing", "Whether the last snapshot failed.", bool(machine.snapshot_problem)
     )
 
 
