@@ -32,6 +32,7 @@ IMPURE_FILES = {"rpc/http2/aio.py"} | {
     for name in (
         "values/copying",
         "values/details",
+        "values/equality",
         "values/graph",
         "values/loans",
         "values/warnings",

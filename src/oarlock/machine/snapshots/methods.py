@@ -36,6 +36,7 @@ from oarlock.machine.snapshots.state_sums import columns_of
 from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.details import details_of, with_details
+from oarlock.machine.values.equality import is_equal
 from oarlock.machine.values.gate import ENCODE_ERRORS, with_text_dates
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.values.graph import (
@@ -356,7 +357,7 @@ class SnapshotMethods:
 def _loads_as_stored(model: Any, fields: Any) -> bool:
     """Whether only a validator changes a model. A start undoes that: see `Codec.rebuild`."""
     try:
-        return bool(Codec(type(model)).rebuild(encode_value(fields)) == model)
+        return is_equal(model, Codec(type(model)).rebuild(encode_value(fields)))
     except (Incomplete, *DECODE_ERRORS):
         return False
 
@@ -365,7 +366,7 @@ def _loads_with_members(model: Any, restored: Any) -> bool:
     """Whether a model's copy has the values of enum members, and details make the two equal."""
     details = details_of(model, restored, classes=Scalars.ALL)
     has_members = details != details_of(model, restored, classes=Scalars.NUMBERS)
-    return has_members and bool(with_details(restored, details) == model)
+    return has_members and is_equal(model, with_details(restored, details))
 
 
 def _has(machine: StateMachine, name: str) -> bool:

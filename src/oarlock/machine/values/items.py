@@ -74,7 +74,7 @@ class Items:
                 decode = msgpack_decoder(annotation, from_fields).decode
             except TypeError:  # No earlier release has run this class.
                 decode = gate.codec.decode_untagged
-            checks.append((decode, comparison_for(annotation, objects=True)))
+            checks.append((decode, comparison_for(annotation, as_0_3=True)))
         return checks
 
     def _warn_of_tags(self, place: int, value: Any) -> None:

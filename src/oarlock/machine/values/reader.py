@@ -36,6 +36,7 @@ from oarlock.machine.values import pydantic_models
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.encoded import decode_plain
+from oarlock.machine.values.equality import is_equal
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of, from_fields
 from oarlock.machine.values.records import Style
 from oarlock.machine.values.tags import COLLECTIONS, LITERALS, TAG, VALUE, named
@@ -353,7 +354,7 @@ def _has_filled_fields(model: Any, stored: Collection[str]) -> bool:
     for name, field in type(model).model_fields.items():
         if name not in stored and not field.exclude:
             default = field.get_default(call_default_factory=True, validated_data=vars(model))
-            if name in model.__pydantic_fields_set__ or vars(model).get(name) != default:
+            if name in model.__pydantic_fields_set__ or not is_equal(default, vars(model).get(name)):
                 return True
     return False
 
@@ -376,7 +377,7 @@ def _only_derives(tree: Tree, value: Any, built: Collection[str], plain: Collect
         else:
             again = tree.record.build(objects, verbatim=True, resets=False)
         first, second = tree.record.read(value), tree.record.read(again)
-        return all(folded(each) == folded(second[key]) for key, each in first.items())
+        return all(is_equal(folded(each), folded(second[key])) for key, each in first.items())
     except Exception:  # A validator can raise anything.
         return False
 

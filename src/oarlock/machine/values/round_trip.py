@@ -7,7 +7,9 @@ battery accepts in an entry from before feature level 3, and which snapshots sto
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -15,6 +17,7 @@ from msgspec import inspect as types
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.values.atoms import ATOMS
+from oarlock.machine.values.equality import is_equal
 from oarlock.machine.values.pydantic_models import encode_value, fields_of, is_model
 from oarlock.machine.values.type_info import info_of
 from oarlock.machine.values.type_tree import tree_of
@@ -27,15 +30,20 @@ The function returns a message that describes the difference and its fix, or "" 
 
 _TIMESTAMPS = (b"\xd6\xff", b"\xd7\xff", b"\xc7\x0c\xff")
 """The prefixes of encoded timezone-aware datetimes."""
+_MODELS = "models"
+"""The key for all Pydantic models among the known comparisons."""
 
 
-def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | None:
+def comparison_for(annotation: Any, *, as_0_3: bool = False) -> Comparison | None:
     """Return a function that detects round-trip changes in values of this type, or None if the type is safe.
 
     Args:
-        objects: Whether values annotated as `object` must keep their type, like unannotated values.
+        as_0_3: Whether to compare like a battery of Oarlock 0.3: values annotated as `object` must keep their
+            type, like unannotated values, and models must be equal by `==`.
     """
-    known: dict[Any, Comparison] = {types.CustomType: _compare_untyped} if objects else {}
+    known: dict[Any, Comparison] = {}
+    if as_0_3:  # compat-data: 0.3
+        known = {types.CustomType: _compare_untyped, _MODELS: partial(compare_models, equals=operator.eq)}
     compare = _comparison(info_of(tree_of(annotation)), known)
     if compare is None:
         return None
@@ -147,14 +155,14 @@ def _compare_numbers(given: Any, decoded: Any) -> str:
     return ""
 
 
-def compare_models(given: Any, decoded: Any) -> str:
+def compare_models(given: Any, decoded: Any, equals: Callable[[Any, Any], bool] = is_equal) -> str:
     """Compare Pydantic models, whose JSON form may omit some of their state."""
-    if given == decoded or not is_model(type(given)):
+    if equals(given, decoded) or not is_model(type(given)):
         return ""
     name, other = type(given).__name__, type(decoded).__name__
     if name != other:
         return f"{name} would become {other}: annotate it as {name}"
-    changed = [field for field, value in given if getattr(decoded, field, None) != value]
+    changed = [field for field, value in given if not equals(value, getattr(decoded, field, None))]
     what = changed[0] if changed else "a private attribute"
     return f"{what} of {name} would change: use a type that Pydantic restores from JSON"
 
@@ -164,8 +172,10 @@ def _comparison(info: types.Type, known: dict[Any, Comparison]) -> Comparison | 
         case types.AnyType():
             known[types.AnyType] = _compare_untyped
             return _compare_untyped
+        case types.CustomType() if is_model(info.cls):
+            return known.get(_MODELS, compare_models)
         case types.CustomType():
-            return compare_models if is_model(info.cls) else known.get(types.CustomType, _compare_objects)
+            return known.get(types.CustomType, _compare_objects)
         case types.FloatType():
             return _compare_numbers
         case types.DateTimeType() | types.TimeType():
