@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -19,6 +20,7 @@ import pytest
 import oarlock
 from oarlock.cli import run
 from oarlock.library.consistency import checksum_files
+from oarlock.library.consistency.past import Past
 from oarlock.library.named.state.structures import Structures
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import space
@@ -222,6 +224,31 @@ def test_the_class_that_the_member_runs_is_accepted_but_gives_no_other_past(memb
     with pytest.raises(oarlock.IncompatibleCode, match=r"another result.*the code that the member ran then"):
         rows_at(data, indexes[0], StoreWithFee())
     assert rows_at(data, indexes[0]) == {0: 100}
+
+
+def test_an_edit_on_another_python_is_reported_as_uncertain(
+    member: Make, data: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    crashed = data.with_name("crashed")
+    monkeypatch.setattr(checksum_files.ChecksumFiles, "add_state", lambda *_: None)
+    with member(Store()) as replica:
+        replica.submit(Store.note, 5)
+        noted = replica.status().applied_index
+
+        def is_recorded() -> None:
+            assert Past(data).recorded.last >= noted
+
+        insist(is_recorded)
+        copy_running(data, crashed)
+    monkeypatch.setattr(platform, "python_version_tuple", lambda: ("3", "99", "0"))
+    with pytest.raises(oarlock.IncompatibleCode, match=r"note may have changed.*now runs on CPython 3\.99"):
+        rows_at(crashed, noted, StoreWithMore())
+    for machine in (Store, StoreWithMore):
+        shutil.rmtree(data)
+        shutil.copytree(crashed, data)
+        with member(machine()) as replica:
+            replica.submit(Store.add, 0, 1)
+        assert ("an edit of note would go unnoticed" in caplog.text) == (machine is StoreWithMore)
 
 
 def test_a_changed_command_with_the_same_results_gives_no_past(

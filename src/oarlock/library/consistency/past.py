@@ -275,8 +275,11 @@ class Rerun:
         unproven = f"no checksum shows that {entries} still have the same effect{self._instead()}"
         for earlier in filter(None, codes):
             if changed := _changes(self._checked.code, earlier, names, from_start=first == 1):
+                verdict = "has changed"
+                if earlier.python != (python := self._checked.code.python):
+                    verdict = f"may have changed (it ran on {earlier.python}, and now runs on {python})"
                 raise IncompatibleCode(
-                    f"the code of {', '.join(changed[:NAMES_MAX])} has changed, and {unproven}"
+                    f"the code of {', '.join(changed[:NAMES_MAX])} {verdict}, and {unproven}"
                 )
             if self._has_other_settings(earlier):
                 raise IncompatibleCode(f"the member ran with other settings, and {unproven}")

@@ -154,6 +154,23 @@ class ReplayCheck:
             ):
                 self._differs(text)
             self._report(text)  # The previous code cannot write the snapshot that a refusal would ask for.
+        else:
+            self._warn_of_other_python()
+
+    def _warn_of_other_python(self) -> None:
+        """Say so if a command may have been edited, but its bytecode cannot show that."""
+        code, earlier = self._code, self._earlier
+        if code and earlier and code.python != earlier.python and self._is_edited and (names := self.ran()):
+            _log.warning(
+                "the source files have changed, and bytecode of %s cannot be compared with that of %s: the "
+                "entries from index %d to %d have the same results, but an edit of %s would go unnoticed. "
+                "Stop a member cleanly before you change its Python",
+                earlier.python,
+                code.python,
+                self.equal_at + 1,
+                self.last,
+                ", ".join(names[:NAMES_MAX]),
+            )
 
     def ran(self) -> list[str]:
         """Return the commands that have run since the state was last known to be right."""
