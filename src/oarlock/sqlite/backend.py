@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.errors import DECODE_ERRORS, IncompatibleCode, UsageError
+from oarlock.errors import DECODE_ERRORS, DiskFailure, IncompatibleCode, UsageError
 from oarlock.machine.backends.base import Backend, Dispatch, Upgrades
 from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
@@ -209,7 +209,10 @@ class SqliteBackend(Backend):
             raise CaptureFailed(str(failure)) from failure
         if self._is_busy:
             raise CaptureFailed("an upgrade is running, or the database is being compacted")
-        self.store.copy.give_space_back()  # Another capture may have prevented it after the last batch.
+        try:
+            self.store.copy.give_space_back()  # Another capture may have prevented it after the last batch.
+        except DiskFailure as error:
+            raise CaptureFailed(str(error)) from error
         return DatabaseCapture(self.store.copy, head)
 
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:

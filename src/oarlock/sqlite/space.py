@@ -29,6 +29,8 @@ _FREE_SHARE, _FREE_BYTES_MIN, _FREE_BYTES_MAX = 0.25, 1 << 20, 16 << 20
 """The share of a file that may be free, and its bounds. A table whose size varies reuses these pages."""
 _STEP_PAGES = 64
 """How many pages one transaction moves if the disk has no room to move all of them."""
+_LOOK_SECONDS = 0.005
+"""How often to look at the disk. For each small batch, that would cost a third as much as its command."""
 _RETRY_SECONDS = 60.0
 """The pause after a failure, which would otherwise be repeated for each batch."""
 
@@ -41,13 +43,18 @@ class Space:
         self._page_bytes = self._read("page_size")
         self._can_shrink = bool(self._read("auto_vacuum"))
         self._is_scarce = False
-        self._retry_at = 0.0
+        self._retry_at = self._look_at = 0.0
+
+    def needs_attention(self) -> bool:
+        """Whether it is worth calling `give_back` and `adapt_to_disk`."""
+        return monotonic() >= self._look_at or (self._can_shrink and self._excess(_FREE_BYTES_MAX) > 0)
 
     def adapt_to_disk(self) -> None:
         """Overwrite the pages of deleted rows only if the disk has room for that.
 
         The zeros go through the WAL, so the very command that frees space could fill every member's disk.
         """
+        self._look_at = monotonic() + _LOOK_SECONDS
         try:
             is_scarce = self._room() < 2 * self._path.stat().st_size + 2 * WAL_BYTES
         except OSError:

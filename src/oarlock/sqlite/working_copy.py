@@ -129,6 +129,8 @@ class WorkingCopy:
         """Shrink the files, unless a capture still reads an old state. Blocks."""
         if self.failure is None and not self._writer.raw.in_transaction:
             with self._writing:
+                if not self.space.needs_attention():
+                    return
                 if not self.holds:
                     self.space.give_back()
                 self.space.adapt_to_disk()
