@@ -19,21 +19,20 @@ from typing import Protocol
 
 import msgspec
 
-from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, RequestTimeout, WrongVersion
+from oarlock.errors import IncompatibleCode, RequestError, RequestTimeout, WrongVersion
 from oarlock.host.advice import wording
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.versions import encode_switch
 from oarlock.raft import Index, NodeId, Term
 from oarlock.raft.quorum import agreed
 from oarlock.runtime.leader_changes import member_name
-from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.peer_table import REPEAT_SECONDS, TICK_SECONDS, PeerTable
 from oarlock.runtime.startup import Step
 
 _log = logging.getLogger("oarlock.runtime")
 
-_TICK_SECONDS = 0.1
-_ANNOUNCE_SECONDS = 1.0
-_VALID_SECONDS = 3 * _ANNOUNCE_SECONDS
+_PATIENCE_SECONDS = 3 * REPEAT_SECONDS
+"""How long an operator's switch waits for the members to announce their versions."""
 
 
 class VersionedMachine(Protocol):
@@ -59,9 +58,6 @@ class VersionReport(msgspec.Struct, frozen=True, tag="version"):
     """The feature level of the sender's release: see `oarlock.machine.levels`."""
 
 
-_decode = msgspec.msgpack.Decoder(VersionReport).decode
-
-
 class Rollout:
     """Announces a member's state machine version and, on the leader, proposes switching to a new version.
 
@@ -72,43 +68,32 @@ class Rollout:
 
     def __init__(
         self,
-        runtime: Runtime,
+        table: PeerTable,
         machine: VersionedMachine,
         *,
         automatic: bool = True,
         stamp: Callable[[bytes], bytes] = bytes,
     ) -> None:
-        self._runtime = runtime
+        self._runtime = runtime = table.runtime
         self._machine = machine
         self._automatic = automatic
         self.stamp = stamp
         self._clock = asyncio.get_running_loop().time
-        self._announcements: dict[NodeId, tuple[VersionReport, float]] = {}
-        self._latest: dict[NodeId, VersionReport] = {}
-        """What each member has last announced, however long ago."""
+        self._reports = table.add_column(VersionReport, self._on_announcement)
         self._logged: tuple[Term, bytes] = (0, b"")
         """The term and the command of the last switch that this member proposed."""
-        runtime.out_of_band.listeners.append(self._on_announcement)
         runtime.startup.require(Step.VERSIONS, self._is_settled)
 
     async def run(self) -> None:
         """Announce and switch. Runs until cancelled."""
         runtime = self._runtime
-        said, due = None, 0.0
+        self._reports.describe = lambda peer: self._own()
+        self._reports.announce()
         while True:
-            news = self._own(), runtime.leader_id
-            if news != said or self._clock() >= due:
-                said, due = news, self._clock() + _ANNOUNCE_SECONDS
-                runtime.out_of_band.send(msgspec.msgpack.encode(news[0]), runtime.others)
-            self._announcements = {
-                member: heard
-                for member, heard in self._announcements.items()
-                if self._clock() < heard[1] + _VALID_SECONDS and runtime.is_connected(member)
-            }
             if runtime.leader_id == runtime.node_id:
                 with suppress(RequestError):
                     await self._lead()
-            await asyncio.sleep(_TICK_SECONDS)
+            await asyncio.sleep(TICK_SECONDS)
 
     def versions(self) -> dict[str, int]:
         """Return the version of each member's code, by name; 0 if it is not known."""
@@ -121,7 +106,7 @@ class Rollout:
 
     def latest(self) -> dict[NodeId, VersionReport | None]:
         """Return what each member has last announced, even if it is down now; None if nothing."""
-        heard = self._latest | {self._runtime.node_id: self._own()}
+        heard = self._reports.latest | {self._runtime.node_id: self._own()}
         return {member: heard.get(member) for member in self._runtime.configuration.ids}
 
     @property
@@ -147,20 +132,20 @@ class Rollout:
             await self._runtime.barrier(timeout)
         except RequestTimeout:
             raise RequestTimeout(timeout, False, self._runtime.explain_timeout()) from None
-        deadline = self._clock() + min(timeout, _VALID_SECONDS)
+        deadline = self._clock() + min(timeout, _PATIENCE_SECONDS)
         while self._machine.version < wanted:
             if self._common_version() >= wanted:
                 await self._runtime.submit(self.stamp(encode_switch(wanted)), None, timeout)
             elif self._clock() >= deadline:
                 raise WrongVersion(f"cannot switch: {self.obstacle(wanted) or 'the members change'}", wanted)
             else:
-                await asyncio.sleep(_TICK_SECONDS)
+                await asyncio.sleep(TICK_SECONDS)
         return self._machine.version
 
     async def _lead(self) -> None:
         runtime = self._runtime
         if isinstance(runtime.halted, IncompatibleCode):
-            able = [each for each, (said, _) in self._announcements.items() if not said.halted]
+            able = [each for each, said in self._reports.current.items() if not said.halted]
             if able := [each for each in sorted(able) if runtime.configuration.is_voter(each)]:
                 await runtime.transfer_leadership(able[0])
             return
@@ -209,16 +194,12 @@ class Rollout:
         return present if is_majority else announced
 
     def _announced(self) -> dict[NodeId, VersionReport | None]:
-        heard = {member: said for member, (said, _) in self._announcements.items()}
-        heard[self._runtime.node_id] = self._own()
+        heard = self._reports.current | {self._runtime.node_id: self._own()}
         return {member: heard.get(member) for member in self._runtime.configuration.ids}
 
     def _own(self) -> VersionReport:
         index, halted = self._runtime.raft.configuration_index, self._runtime.halted is not None
         return VersionReport(self._machine.code_version, index, self._automatic, halted, LEVEL)
 
-    def _on_announcement(self, sender: NodeId, payload: bytes) -> None:
-        with suppress(*DECODE_ERRORS):  # a message of another kind
-            if sender in self._runtime.configuration.ids:
-                self._announcements[sender] = (report := _decode(payload)), self._clock()
-                self._latest[sender] = report
+    def _on_announcement(self, sender: NodeId, report: VersionReport) -> None:
+        self._reports.store(sender, report)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.runtime.rollout import Rollout
+from oarlock.runtime.rollout import Rollout, VersionReport
 from tests.library import test_replica
 from tests.library.test_replica import Team
 
@@ -60,9 +60,9 @@ async def test_a_member_that_hears_no_majority_follows_the_decision_of_the_other
 ) -> None:
     hear = Rollout._on_announcement
 
-    def hear_unless_third(self: Rollout, sender: int, payload: bytes) -> None:
+    def hear_unless_third(self: Rollout, sender: int, report: VersionReport) -> None:
         if self._machine is not team.members["c"]._adapter:
-            hear(self, sender, payload)
+            hear(self, sender, report)
 
     monkeypatch.setattr(Rollout, "_on_announcement", hear_unless_third)
     assert await first_versions(team, dict.fromkeys("abc", Second)) == {2}

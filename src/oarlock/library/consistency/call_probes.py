@@ -14,10 +14,10 @@ from zlib import crc32
 
 import msgspec
 
-from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
 from oarlock.machine.values.calls import decode_call
 from oarlock.raft import NodeId
+from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.runtime import Runtime
 
 _ROUND_SECONDS = 0.5

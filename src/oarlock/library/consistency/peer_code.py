@@ -12,7 +12,6 @@ from oarlock.library.connections import secret_mismatch
 from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.call_probes import CallProbes
 from oarlock.library.consistency.code_identity import Code
-from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
 from oarlock.machine.evolution.compatibility import (
     SILENT,
@@ -28,12 +27,12 @@ from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.raft import NodeId
 from oarlock.runtime.divergence import agreed_value
 from oarlock.runtime.leader_changes import member_name
-from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.peer_messages import send
+from oarlock.runtime.peer_table import PeerTable
 from oarlock.runtime.startup import Step
 
-_TICK_SECONDS = 0.1
-_ANNOUNCE_TICKS = 10
-_CONNECT_TICKS = 2
+_ANNOUNCE_TICKS, _CONNECT_TICKS = 10, 2
+"""How many ticks of the `PeerTable` a member gets to announce its class, and to connect."""
 
 
 class CodeReport(msgspec.Struct, frozen=True, tag="code"):
@@ -59,8 +58,6 @@ class PeerCode:
     """What one member knows about the code of the others. A member that is down counts as it was last seen.
 
     Args:
-        levels: Returns the members' feature levels. They change when a member is first heard, which is a
-            reason to announce the class at once.
         on_majority: Called with the `Code.sources` that a majority runs without this member, or 0.
         on_other_code: Called with the code and the name of a member that had other sources at the start.
 
@@ -72,15 +69,17 @@ class PeerCode:
 
     def __init__(
         self,
-        runtime: Runtime,
+        table: PeerTable,
         machine: MachineAdapter,
         code: Code,
-        levels: Callable[[], Mapping[NodeId, int]],
         on_majority: Callable[[int], None],
         on_other_code: Callable[[Code, str], None],
     ) -> None:
-        self._runtime, self._machine, self._code, self._levels = runtime, machine, code, levels
-        self._reports: dict[NodeId, CodeReport] = {}
+        self._runtime = runtime = table.runtime
+        self._machine, self._code = machine, code
+        self._column = table.add_column(CodeReport, self._receive)
+        self._column.describe = self._describe
+        self._reports = self._column.latest
         self._schemas: dict[NodeId, ClassSchema] = {}
         self._differing: set[str] = set()
         """The commands whose parameters differ on some member."""
@@ -92,30 +91,23 @@ class PeerCode:
         self._probes = CallProbes(runtime, machine)
         self._ticks_with_quorum = 0
         self.known = self.uniform = False
-        subscribe(runtime, CodeReport, self._receive)
+        self._configuration = runtime.configuration
+        """The configuration as of the latest `_update`."""
+        table.on_tick.append(self._tick)
         runtime.startup.require(Step.CLASSES, self._knows_all)
         self._update()
 
-    async def run(self) -> None:
-        """Announce this member's class. Runs until cancelled."""
-        runtime, said, ticks = self._runtime, None, 0
-        while True:
-            news = runtime.halted is None, runtime.raft.configuration_index, self._levels()
-            if news != said or not self.known:
-                self._ticks_with_quorum += self._is_quorum(self._schemas)
-                self._update()
-            for member in runtime.others:
-                if news != said or not ticks or member not in self._schemas:
-                    self._announce(member)
-            said, ticks = news, (ticks + 1) % _ANNOUNCE_TICKS
-            await asyncio.sleep(_TICK_SECONDS)
+    def _tick(self) -> None:
+        if self._runtime.configuration != self._configuration or not self.known:
+            self._ticks_with_quorum += self._is_quorum(self._schemas)
+            self._update()
 
-    def _announce(self, to: NodeId, schema: ClassSchema | None = None) -> None:
+    def _describe(self, to: NodeId, schema: ClassSchema | None = None) -> CodeReport:
         knows = self._reports[to].checksum if to in self._reports else 0
         code, halted = self._code, self._runtime.halted is not None
         is_edited = to in self._reports and self._reports[to].sources != code.sources
         details = msgspec.structs.replace(code, parameters={}) if is_edited else None
-        report = CodeReport(
+        return CodeReport(
             self._machine.schema_checksum,
             knows,
             code.whole,
@@ -125,28 +117,30 @@ class PeerCode:
             code.sources,
             details,
         )
-        send(self._runtime, report, [to])
 
     def _receive(self, sender: NodeId, report: CodeReport) -> None:
         machine, before = self._machine, self._reports.get(sender)
         schema = machine.schema if report.checksum == machine.schema_checksum else report.schema
         if before is not None and before.checksum == report.checksum:
-            self._reports[sender] = report
+            self._column.store(sender, report)
             if before.sources != report.sources:
                 self._update()
         elif schema is not None:
-            self._reports[sender], self._schemas[sender] = report, schema
+            self._column.store(sender, report)
+            self._schemas[sender] = schema
             machine.commands.other_versions.learn(machine.schema.parameters, schema.parameters)
             self._update()
         # If a member's code changes later, it is that member that reports the edit.
         if report.details is not None and self._first_sources.get(sender) == report.sources:
             self._on_other_code(report.details, member_name(self._runtime.raft, sender))
         if report.knows != machine.schema_checksum or self._reports.get(sender) is not report:
-            self._announce(sender, None if schema is machine.schema else machine.schema)
+            answer = self._describe(sender, None if schema is machine.schema else machine.schema)
+            send(self._runtime, answer, [sender])
 
     def _update(self) -> None:
         """Draw the conclusions from what the current members have announced."""
         configuration, own = self._runtime.configuration, self._machine.schema
+        self._configuration = configuration
         self._follow_membership()
         sources = {member: report.sources for member, report in self._reports.items()}
         if configuration.voters:
@@ -166,10 +160,9 @@ class PeerCode:
 
     def _follow_membership(self) -> None:
         """Forget the members that were removed, and add this member's schema while it is a member."""
-        members = self._runtime.configuration.ids
-        self._reports = {member: each for member, each in self._reports.items() if member in members}
+        self._column.expire()
         self._schemas = {member: self._schemas[member] for member in self._reports}
-        if self._runtime.node_id in members:
+        if self._runtime.node_id in self._runtime.configuration.ids:
             self._schemas.setdefault(self._runtime.node_id, self._machine.schema)
 
     def _ticks_to_wait(self) -> int:

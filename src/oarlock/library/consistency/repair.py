@@ -22,11 +22,11 @@ from oarlock.errors import OarlockError
 from oarlock.library.backups import back_up
 from oarlock.library.consistency.deployment_watch import DeploymentWatch
 from oarlock.library.large_captures import LargeCaptures
-from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
 from oarlock.runtime.leader_changes import member_name
+from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.runtime import Runtime
 
 _log = logging.getLogger("oarlock.library")

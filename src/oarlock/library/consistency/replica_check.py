@@ -49,7 +49,6 @@ from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replay_check import NAMES_MAX, state_sums
 from oarlock.library.in_thread import in_thread
 from oarlock.library.large_captures import LargeCaptures
-from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import CaptureFailed
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES
 from oarlock.machine.snapshots.state_sums import (
@@ -64,6 +63,7 @@ from oarlock.raft import NodeId
 from oarlock.runtime.divergence import Verdict
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.pacing import throttled
+from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import Difference
 

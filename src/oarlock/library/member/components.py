@@ -24,6 +24,7 @@ from oarlock.library.member.listener import RemoteService
 from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Command, MachineAdapter
+from oarlock.runtime.peer_table import PeerTable
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.runtime import Runtime
 
@@ -108,14 +109,14 @@ class Components:
         send_snapshots_to_new_members(runtime.raft, machine)
         trusted = asyncio.Event()
         trusted.set()
+        table = PeerTable(runtime)
         self.rollout = rollout = Rollout(
-            runtime, adapter, automatic=self._auto_upgrade, stamp=machine.gate.stamp
+            table, adapter, automatic=self._auto_upgrade, stamp=machine.gate.stamp
         )
         peers = PeerCode(
-            runtime,
+            table,
             adapter,
             machine.code,
-            rollout.levels,
             on_majority=machine.note_majority,
             on_other_code=machine.note_other_code,
         )
@@ -132,11 +133,12 @@ class Components:
             holding=frontend.holding,
             cpu_time=self._cpu_time,
         )
-        self.builds = builds = Deployment(machine, frontend, safeguards.repair)
+        self.builds = builds = Deployment(machine, frontend, table, safeguards.repair)
         # The runtime is older than everything above, so it cannot get these two as arguments.
         runtime.machine_status = lambda: replace(safeguards.status(), build=builds.status())
         runtime.is_watched = frontend.is_watched
 
+        safeguards.spawn(parts, table.run)
         await safeguards.start(parts, admin_handlers)
         safeguards.spawn(parts, builds.run)
         safeguards.spawn(parts, frontend.prepare)

@@ -25,11 +25,11 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import Busy, OutOfSpace
-from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine import MachineAdapter
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.values.calls import Call
 from oarlock.raft import NodeId
+from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.runtime import Runtime
 
 _log = logging.getLogger("oarlock.library")

@@ -24,7 +24,6 @@ from oarlock.library.consistency.replay import newest_snapshot
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.service import Connection, Service
-from oarlock.library.peer_messages import send, subscribe
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
     HEARTBEAT_SECONDS,
@@ -42,6 +41,7 @@ from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import Call
 from oarlock.node.history import logged_id
 from oarlock.raft import NodeId
+from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.startup import Step
 from oarlock.tls import Acceptor, server_context, stop_listening
 from oarlock.transport.tcp import listen_problem

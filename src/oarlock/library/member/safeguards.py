@@ -109,7 +109,6 @@ class Safeguards:
         with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
             for warning in chance_warnings(self._machine.adapter):
                 _log.warning("%s", warning)
-        self.spawn(parts, self._peers.run)
         self.spawn(parts, self._take_peer_states)
         with suppress(Stopped):  # The runtime's `failed` or `removed` tells the application why.
             await self._replay()

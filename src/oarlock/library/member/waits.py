@@ -32,12 +32,12 @@ from oarlock.library.member.queries import Queries
 from oarlock.library.member.queue_lists import QueueLists, QueuesWait, decode_queues_wait
 from oarlock.library.member.reads import Reads
 from oarlock.library.methods import PreparedQuery
-from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS
 from oarlock.machine.clock import QueryClock, has_passed
 from oarlock.machine.topics import TopicsOf, is_claim, scope_of, supplied_with
 from oarlock.machine.values.calls import Call, decode_call
 from oarlock.raft.types import COMMAND
+from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.wire.framing import FRAME_BYTES_MAX
 

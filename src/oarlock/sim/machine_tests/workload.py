@@ -30,6 +30,7 @@ from oarlock.machine import (
 from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.declare import kind_of
 from oarlock.machine.versions import SWITCH, NewerVersion
+from oarlock.runtime.peer_table import PeerTable
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
@@ -142,7 +143,9 @@ class MachineWorkload:
         """Configure the member like a production `Replica`: negotiate upgrades, and snapshot at shutdown."""
         replica = self._replicas[member.name]
         if member.runtime is not None and (self.upgrade is not None or replica.adapter.code_version > 1):
-            member.spawn(Rollout(member.runtime, replica.adapter).run())
+            table = PeerTable(member.runtime)
+            member.spawn(Rollout(table, replica.adapter).run())
+            member.spawn(table.run())
         if member.runtime is not None and self.upgrade is not None:
             member.runtime.snapshot_at_close = replica.can_snapshot
         if self.upgrade is not None and not replica.is_old:

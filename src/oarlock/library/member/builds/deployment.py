@@ -29,7 +29,6 @@ from oarlock.library.member.builds.roster import Roster
 from oarlock.library.member.builds.router import Router
 from oarlock.library.member.builds.tunnel import Segment, Tunnels
 from oarlock.library.member.frontend import Frontend
-from oarlock.library.peer_messages import send, subscribe
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.tenure import Tenure, encode_tenure
@@ -37,6 +36,8 @@ from oarlock.machine.levels import Since
 from oarlock.raft import NodeId
 from oarlock.runtime.applier import StandsBy
 from oarlock.runtime.leader_changes import member_name
+from oarlock.runtime.peer_messages import send, subscribe
+from oarlock.runtime.peer_table import PeerTable
 from oarlock.runtime.startup import Step
 from oarlock.runtime.status import BuildStatus
 
@@ -63,11 +64,11 @@ class Acceptance(msgspec.Struct, frozen=True, tag="acceptance"):
 class Deployment:
     """One member's part in deployments. It does nothing until the log or a member names a build."""
 
-    def __init__(self, machine: CheckedMachine, frontend: Frontend, repair: Repair) -> None:
+    def __init__(self, machine: CheckedMachine, frontend: Frontend, table: PeerTable, repair: Repair) -> None:
         self._machine, self._gate, self._frontend, self._repair = machine, machine.gate, frontend, repair
         self._runtime = frontend.runtime
         self._loop = asyncio.get_running_loop()
-        self._roster = Roster(self._runtime, machine)
+        self._roster = Roster(table, machine)
         self._readiness = Readiness(self._roster)
         self._service = PeerService(frontend, self._roster)
         self._is_active, self._news, self._updated = asyncio.Event(), asyncio.Event(), asyncio.Event()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections.abc import Callable
 
@@ -12,14 +11,9 @@ from msgspec.structs import replace
 from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_rules import Condition, Report
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.peer_messages import send, subscribe
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
-from oarlock.runtime.runtime import Runtime
-
-_ANNOUNCE_SECONDS = 0.5
-_VALID_SECONDS = 5.0
-"""How long the report of a connected member counts. Loading a large state can keep it silent for seconds."""
+from oarlock.runtime.peer_table import PeerTable
 
 
 class Announcement(msgspec.Struct, frozen=True, tag="build"):
@@ -45,17 +39,15 @@ class Roster:
         on_news: Called with the report of another member, if it has changed.
     """
 
-    def __init__(self, runtime: Runtime, machine: CheckedMachine) -> None:
-        self.runtime, self.gate, self._machine = runtime, machine.gate, machine
-        self._clock = asyncio.get_running_loop().time
+    def __init__(self, table: PeerTable, machine: CheckedMachine) -> None:
+        self.runtime, self.gate, self._machine = table.runtime, machine.gate, machine
         self.announcements: dict[NodeId, Announcement] = {}
         self.reports: dict[NodeId, Report] = {}
         self.leaving: list[NodeId] = []
         self.servers: list[NodeId] = []
         self.on_news: Callable[[Report], None] = lambda report: None
-        self._heard: dict[NodeId, tuple[Announcement, float]] = {}
-        self._announce_at = 0.0
-        subscribe(runtime, Announcement, self._receive)
+        self._column = table.add_column(Announcement, self._receive)
+        self._column.is_news = _is_news
 
     @property
     def own(self) -> Report:
@@ -85,26 +77,14 @@ class Roster:
 
     def update(self) -> None:
         """Forget the members that are gone, and send this member's report if it has changed or is due."""
-        runtime, now = self.runtime, self._clock()
-        self._heard = {
-            member: (said, heard_at)
-            for member, (said, heard_at) in sorted(self._heard.items())
-            if now < heard_at + _VALID_SECONDS and member in runtime.others and runtime.is_connected(member)
-        }
-        before, own = self.announcements.get(runtime.node_id), self._describe()
-        self.announcements = {runtime.node_id: own} | {
-            member: each[0] for member, each in self._heard.items()
-        }
+        column, own_id = self._column, self.runtime.node_id
+        column.expire()
+        own = self._describe()
+        self.announcements = {own_id: own} | column.current
         self.reports = {member: each.report for member, each in self.announcements.items()}
         self.servers = rules.best_servers(self.reports)
-        if now >= self._announce_at or _is_news(before, own):
-            self._announce_at = now + _ANNOUNCE_SECONDS
-            send(runtime, own, runtime.others)
-        else:
-            informed = [
-                member for member, each in self.announcements.items() if runtime.node_id in each.heard
-            ]
-            send(runtime, own, [member for member in runtime.others if member not in informed])
+        column.describe = lambda peer: own
+        column.announce()
 
     def _describe(self) -> Announcement:
         runtime, gate = self.runtime, self.gate
@@ -121,7 +101,7 @@ class Roster:
         snapshots = runtime.raft.snapshots
         is_transferring = runtime.fetching or self.is_capturing
         return Announcement(
-            report, snapshots.intact, is_transferring, self._machine.code.sources, (*self._heard,)
+            report, snapshots.intact, is_transferring, self._machine.code.sources, (*self._column.current,)
         )
 
     def _condition(self) -> Condition:
@@ -135,10 +115,12 @@ class Roster:
         return Condition.CURRENT if has_caught_up and is_sure else Condition.BEHIND
 
     def _receive(self, sender: NodeId, announcement: Announcement) -> None:
-        before = self._heard.get(sender)
-        self._heard[sender] = announcement, self._clock()
+        before = self._column.current.get(sender)
+        self._column.store(sender, announcement)
+        if self.runtime.node_id not in announcement.heard:
+            self._column.repeat(sender)
         # `update` drops the report of a member to which this one cannot send, so that would always be news.
-        is_news = _is_news(before[0] if before else None, announcement) and self.runtime.is_connected(sender)
+        is_news = _is_news(before, announcement) and self.runtime.is_connected(sender)
         if is_news or not self.reports:
             self.on_news(announcement.report)
 

@@ -1,4 +1,4 @@
-"""Typed out-of-band messages between the members of a `Replica`'s cluster."""
+"""Typed out-of-band messages between the members of a cluster."""
 
 from __future__ import annotations
 
