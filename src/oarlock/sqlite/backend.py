@@ -5,6 +5,7 @@ A snapshot consists of `_MAGIC`, the size of the `_Head` in four bytes, the head
 
 from __future__ import annotations
 
+import logging
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
@@ -30,11 +31,13 @@ from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable
 from oarlock.machine.versions import SWITCH, NewerVersion, at_version, declared_by
 from oarlock.sqlite.capture import DatabaseCapture
-from oarlock.sqlite.migrations import checksum_of_upgrade
 from oarlock.sqlite.schema import check_unedited, quoted
 from oarlock.sqlite.store import Store
+from oarlock.sqlite.upgrade_checksums import record_of, review
 
 T = TypeVar("T")
+
+_log = logging.getLogger("oarlock.library")
 
 _MAGIC = b"\xc1\x03"
 """A byte that MessagePack never uses, and the format number. A low-level `Machine` has 1, 2 and 4."""
@@ -51,7 +54,7 @@ class _Head(msgspec.Struct, array_like=True):
     decimal: DecimalSettings | None
     extensions: StoredExtensions | None
     upgrades: list[int]
-    """The `checksum_of_upgrade` of each upgrade that has run."""
+    """Identifies the upgrades that have run: see `oarlock.sqlite.upgrade_checksums`."""
 
 
 _decode_head = msgpack_decoder(_Head).decode
@@ -174,7 +177,7 @@ class SqliteBackend(Backend):
             except Exception as error:
                 self.check_storage()
                 raise upgrade_failure(method, index, error) from error
-            self._upgrades.append(checksum_of_upgrade(version, method))
+            self._upgrades.extend(record_of(version, method))
 
     # ---- Snapshots
 
@@ -250,13 +253,23 @@ class SqliteBackend(Backend):
         copy, self._upgrades = prepared.state
         self.store.replace(copy)
         self._is_busy = False
-        for version, function in upgrades_of(type(self.machine)):
-            if version <= prepared.version and checksum_of_upgrade(version, function) not in self._upgrades:
-                self.surprises[function.__name__] = (
-                    f"the upgrade {function.__qualname__} was added or edited after the cluster had reached "
-                    f"version {version}, so the tables lack that change: move it into an upgrade to version "
-                    f"{prepared.version + 1}"
-                )
+        self._review_upgrades(prepared.version)
+
+    def _review_upgrades(self, reached: int) -> None:
+        past = [each for each in upgrades_of(type(self.machine)) if each[0] <= reached]
+        self._upgrades, changed, uncertain = review(self._upgrades, past)
+        for version, function in changed:
+            self.surprises[function.__name__] = (
+                f"the upgrade {function.__qualname__} was added or edited after the cluster had reached "
+                f"version {version}, so the tables lack that change: move it into an upgrade to version "
+                f"{reached + 1}"
+            )
+        for _, function in uncertain:
+            _log.info(
+                "cannot tell whether the upgrade %s has changed since it ran, because that may have been on "
+                "another Python: if you have not touched it, there is nothing to do",
+                function.__qualname__,
+            )
 
 
 def _split(chunks: Iterator[bytes]) -> tuple[_Head, Iterator[bytes]]:

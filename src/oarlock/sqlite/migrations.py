@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import inspect
 import sqlite3
 from collections.abc import Callable
-from typing import Any
-from zlib import crc32
 
 from oarlock.sqlite.connection import Connection
-from oarlock.sqlite.schema import find_tokens, quoted
+from oarlock.sqlite.schema import quoted
 
 _MISSING_PARENTS = """
     select child.name, key."table" from sqlite_schema child, pragma_foreign_key_list(child.name) key
@@ -89,17 +86,6 @@ def _counters(writer: Connection) -> dict[str, int]:
     """Return the last key that AUTOINCREMENT has issued in each table."""
     has_counters = writer.run("select 1 from sqlite_schema where name = 'sqlite_sequence'")
     return dict(writer.run("select name, seq from sqlite_sequence")) if has_counters else {}
-
-
-def checksum_of_upgrade(version: int, method: Callable[..., Any]) -> int:
-    """Identify an upgrade by the strings in its body, which unlike its bytecode outlast a new Python."""
-    function = inspect.unwrap(method)
-    constants = function.__code__.co_consts
-    values = [value for each in constants for value in (each if type(each) is tuple else [each])]
-    texts = [each for each in values if type(each) is str and each != function.__doc__]
-    return crc32(
-        ascii((version, sorted([token[0] for token in find_tokens(each)] for each in texts))).encode()
-    )
 
 
 def rebuild_computed_indexes(writer: Connection) -> None:
