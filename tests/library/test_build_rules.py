@@ -7,12 +7,12 @@ from msgspec.structs import replace
 
 from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_rules import Condition, Report
-from oarlock.machine.built_in.tenure import Tenure
+from oarlock.machine.built_in.tenure import Build, Tenure
 from oarlock.raft.types import Configuration
 
 THREE, TENURE = Configuration(voters=(1, 2, 3)), Tenure(1, "A")
-OLD = Report("A", Condition.CURRENT, TENURE, 20, offer=5)
-NEW = Report("B", Condition.STANDING_BY, TENURE, 10, awaits=TENURE)
+OLD = Report("A", Condition.CURRENT, TENURE, 20, offer=5, code_version=2, version=2, is_hasty=False)
+NEW = Report("B", Condition.STANDING_BY, TENURE, 10, awaits=TENURE, code_version=2, is_hasty=False)
 
 
 @pytest.mark.parametrize(
@@ -22,18 +22,20 @@ NEW = Report("B", Condition.STANDING_BY, TENURE, 10, awaits=TENURE)
         ({4: NEW}, False),
         ({2: replace(NEW, condition=Condition.FAULTY)}, False),
         ({2: replace(NEW, leaving=(2,))}, False),
+        ({2: replace(NEW, failure="the upgrade has failed")}, False),
+        ({2: replace(NEW, code_version=1)}, False),
     ],
-    ids=["voter", "learner", "unreadable snapshot", "stopping"],
+    ids=["voter", "learner", "unreadable snapshot", "stopping", "failed", "too old"],
 )
 def test_only_a_sound_voter_that_stays_counts_for_a_switch(second, switches) -> None:
-    expected = Tenure(2, "B") if switches else None
+    expected = Tenure(2, "A", is_paused=True) if switches else None
     assert rules.next_tenure(THREE, TENURE, {1: NEW, 3: OLD} | second) == expected
 
 
 def test_a_member_that_completes_or_may_complete_the_majority_needs_the_state() -> None:
-    assert not rules.needs_state(THREE, "B", {1: NEW, 2: OLD, 3: OLD}, [])
-    assert rules.needs_state(THREE, "B", {1: NEW, 2: NEW, 3: OLD}, [])
-    assert rules.needs_state(THREE, "B", {1: NEW, 3: OLD}, [2])
+    assert not rules.needs_state(THREE, Build("B"), {1: NEW, 2: OLD, 3: OLD}, [])
+    assert rules.needs_state(THREE, Build("B"), {1: NEW, 2: NEW, 3: OLD}, [])
+    assert rules.needs_state(THREE, Build("B"), {1: NEW, 3: OLD}, [2])
 
 
 def test_the_last_old_member_stays_until_the_new_ones_have_the_state() -> None:
@@ -59,3 +61,45 @@ def test_an_operator_can_only_accept_what_no_running_member_can_execute() -> Non
     assert rules.accepting_tenure(THREE, TENURE, {1: ahead}) is None
     starting = replace(OLD, condition=Condition.BEHIND)
     assert rules.accepting_tenure(THREE, TENURE, {1: ahead, 2: NEW, 3: starting}) is None
+
+
+def test_beside_a_member_of_0_7_a_switch_has_no_pause_and_names_no_source_files() -> None:
+    new = replace(NEW, sources=7, commands=(8,))
+    assert rules.next_tenure(THREE, TENURE, {1: new, 2: new, 3: replace(OLD, is_hasty=True)}) == Tenure(
+        2, "B"
+    )
+
+
+def test_a_tenure_of_0_7_gets_its_source_files_once_no_such_member_runs() -> None:
+    own = replace(OLD, sources=7, commands=(8,))
+    assert rules.proposal(THREE, own, {1: own, 2: own, 3: replace(OLD, is_hasty=True)}, None) is None
+    assert rules.proposal(THREE, own, {1: own, 2: own}, None) == Tenure(2, "A", sources=7, commands=(8,))
+
+
+def test_hosts_that_all_have_different_source_files_take_over_from_each_other() -> None:
+    tenure = Tenure(1, "A", sources=1)
+    reports = {each: replace(OLD, tenure=tenure, sources=each) for each in (1, 2, 3)}
+    assert rules.successor(THREE, tenure, reports) is None
+    del reports[1]
+    assert rules.successor(THREE, tenure, reports) == Build("A", 3)
+
+
+def test_a_member_that_sees_no_majority_follows_one_that_does() -> None:
+    assert rules.successor(THREE, TENURE, {1: NEW, 3: OLD}) is None
+    assert rules.successor(THREE, TENURE, {1: NEW, 3: replace(OLD, wants=Build("B"))}) == Build("B")
+
+
+def test_a_corrected_build_needs_no_majority_once_all_others_have_failed() -> None:
+    failed, corrected = replace(NEW, failure="the upgrade has failed"), replace(NEW, build="C")
+    assert rules.successor(THREE, TENURE, {1: corrected, 2: failed, 3: failed}) == Build("C")
+    assert rules.successor(THREE, TENURE, {1: corrected, 2: failed}) is None
+    assert rules.successor(THREE, TENURE, {1: corrected, 2: failed, 3: OLD}) is None
+
+
+def test_a_pause_ends_if_the_build_in_force_cannot_write_its_snapshot() -> None:
+    paused = TENURE.continued(is_paused=True)
+    old = replace(OLD, tenure=paused, offer=0)
+    assert rules.next_tenure(THREE, paused, {1: NEW, 2: NEW, 3: old}) is None
+    stuck = {1: NEW, 2: NEW, 3: replace(old, is_stuck=True)}
+    assert rules.next_tenure(THREE, paused, stuck) == Tenure(3, "A")
+    assert rules.next_tenure(THREE, Tenure(3, "A"), stuck) is None

@@ -3,16 +3,23 @@
 Raft is taken for granted: there is one committed log. A connected member applies it at once. One that is cut
 off or down stays behind, and what it proposes from there is still logged, like a delayed message. The effect
 of a command is the build that executes it, so any two builds differ in every command.
+
+A letter stands for a build. A, B and C have version 1, and "a" is A with other source files. U and F have
+version 2. U's upgrade always succeeds, but F's only until the first command. X cannot load a state that has
+a command of another build.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cache
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_rules import Condition, Custody, Report
-from oarlock.machine.built_in.tenure import Tenure
+from oarlock.machine.built_in.tenure import Build, Tenure
 from oarlock.raft.types import Configuration
 
 ONE_BUILD = "a command is only executed by the build that has validated it"
@@ -20,12 +27,23 @@ ONE_STATE = "all members have the same state at an index"
 NO_CANARY = "a build that has never been in force writes no snapshot"
 GOES_ON = "after clean stops, the majority's build gets the state without help"
 RECOVERS = "after crashes, it does once the builds that the members ask for have run"
-BUILDS = "ABC"
+MIGRATED = "a command only meets a state that has the version of its build"
+REHEARSED = "an upgrade that fails is never logged"
+FITS = "a build that cannot work with the state never comes into force"
+
+
+def identity(build: str) -> Build:
+    return Build(build.upper(), ord(build))
+
+
+def version_of(build: str) -> int:
+    return 2 if build in "UF" else 1
 
 
 class Command(NamedTuple):
     stamp: int
     validated_by: str
+    is_upgrade: bool = False
 
 
 class State(NamedTuple):
@@ -33,6 +51,13 @@ class State(NamedTuple):
     tenure: Tenure
     effects: str
     """The build that has created the state, and those that have executed each command."""
+    version: int = 1
+
+    def is_readable_by(self, build: str) -> bool:
+        return self.version <= version_of(build) and not (build == "X" and self.effects[1:].strip("X"))
+
+    def breaks_upgrade_of(self, build: str) -> bool:
+        return build == "F" and self.version == 1 and len(self.effects) > 1
 
 
 class Member(NamedTuple):
@@ -43,13 +68,27 @@ class Member(NamedTuple):
     accepted_at: int = 0
     is_cut_off: bool = False
     is_leaving: bool = False
+    has_failed: bool = False
+    rehearsed_in: Tenure | None = None
+
+    @property
+    def identity(self) -> Build:
+        return identity(self.build)
+
+    @property
+    def has_state(self) -> bool:
+        return self.state.is_readable_by(self.build)
+
+    @property
+    def is_unmigrated(self) -> bool:
+        return self.state.version < version_of(self.build)
 
     @property
     def stored(self) -> int:
         return 0 if self.snapshot is None else self.snapshot.applied
 
     def loading(self, snapshot: State) -> Member:
-        custody = rules.custody_of_snapshot(self.build, snapshot.tenure)
+        custody = rules.custody_of_snapshot(self.identity, snapshot.tenure)
         return self._replace(state=snapshot, snapshot=snapshot, custody=custody)
 
     def restarted(self, build: str) -> Member:
@@ -90,21 +129,28 @@ class World(NamedTuple):
         return self._replace(members=members, violation=max(violations))
 
     def _apply(self, member: Member, violations: list[str]) -> Member:
+        if not member.has_state:
+            return member
         for index, entry in enumerate(self.log[member.state.applied :], member.state.applied + 1):
-            (_, tenure, effects), custody = member.state, member.custody
+            (_, tenure, effects, version), custody = member.state, member.custody
             is_accepted = index <= member.accepted_at
             if isinstance(entry, Command):
-                if not (rules.may_apply(member.build, tenure, entry.stamp) or is_accepted):
+                if not (rules.may_apply(member.identity, tenure, entry.stamp) or is_accepted):
                     break
                 if not tenure.voids(entry.stamp):
-                    effects += member.build
+                    if entry.is_upgrade:
+                        violations += [REHEARSED] * member.state.breaks_upgrade_of(member.build)
+                        version = 2
+                    else:
+                        violations += [MIGRATED] * member.is_unmigrated
+                        effects += member.build
                     if member.build != entry.validated_by and not is_accepted:
                         violations.append(ONE_BUILD)
             elif tenure.is_followed_by(entry):
-                if not (rules.may_enter(member.build, tenure, entry) or is_accepted):
+                if not (rules.may_enter(member.identity, tenure, entry) or is_accepted):
                     break
-                tenure, custody = entry, rules.custody_in(entry, index, member.build, tenure, custody)
-            member = member._replace(state=State(index, tenure, effects), custody=custody)
+                tenure, custody = entry, rules.custody_in(entry, index, member.identity, tenure, custody)
+            member = member._replace(state=State(index, tenure, effects, version), custody=custody)
         return member
 
     def tenures(self) -> list[tuple[int, Tenure]]:
@@ -115,18 +161,41 @@ class World(NamedTuple):
         return found
 
     def reports(self) -> dict[int, Report]:
-        return {
+        found = {
             id_: self._report(id_, each) for id_, each in enumerate(self.members, 1) if not each.is_cut_off
         }
+        wants = rules.wanted_build(configuration_of(len(self.members)), found)
+        return {id_: replace(each, wants=wants) for id_, each in found.items()}
 
     def _report(self, id_: int, member: Member) -> Report:
-        (applied, tenure, _), awaits = member.state, None
-        condition = Condition.BEHIND if member.stored < member.accepted_at else Condition.CURRENT
-        if applied < len(self.log):
+        (applied, tenure, _, version), awaits = member.state, None
+        is_tentative = rules.is_tentative(member.accepted_at, member.stored)
+        condition = Condition.BEHIND if is_tentative else Condition.CURRENT
+        if not member.has_state:
+            condition = Condition.FAULTY
+        elif applied < len(self.log):
             entry = self.log[applied]
             condition, awaits = Condition.STANDING_BY, entry if isinstance(entry, Tenure) else tenure
-        offer = member.stored if member.stored >= member.custody.due else 0
-        return Report(member.build, condition, tenure, applied, offer, awaits, (id_,) * member.is_leaving)
+        return Report(
+            member.identity.name,
+            condition,
+            tenure,
+            applied,
+            offer=member.stored if member.stored >= member.custody.due else 0,
+            awaits=awaits,
+            leaving=(id_,) * member.is_leaving,
+            sources=member.identity.sources,
+            code_version=version_of(member.build),
+            version=version,
+            is_unmigrated=member.is_unmigrated,
+            failure="failed" * ((member.has_failed and member.is_unmigrated) or not member.has_state),
+            is_hasty=False,
+        )
+
+
+@cache
+def configuration_of(size: int) -> Configuration:
+    return Configuration(voters=tuple(range(1, size + 1)))
 
 
 Steps = Iterator[tuple[str, World]]
@@ -137,12 +206,13 @@ class Deployments:
 
     Args:
         is_new: Whether the members are empty. Otherwise, all have a snapshot of A.
+        releases: The builds with which a member may restart.
     """
 
-    def __init__(self, builds: str, budget: Budget, *, is_new: bool = False) -> None:
-        self._configuration = Configuration(voters=tuple(range(1, len(builds) + 1)))
+    def __init__(self, builds: str, budget: Budget, *, is_new: bool = False, releases: str = "ABC") -> None:
+        self._configuration, self._releases = configuration_of(len(builds)), releases
         self._has_crashes = bool(budget.crashes or budget.partitions)
-        first = State(1, Tenure(1, "A"), "A")
+        first = State(1, Tenure(1, "A", sources=ord("A")), "A")
         members = tuple(Member("", first, None if is_new else first).restarted(each) for each in builds)
         self.initial = World((first.tenure,), members, budget).applied()
         self._recovering: set[World] = set()
@@ -159,18 +229,13 @@ class Deployments:
     def _duties(self, world: World) -> Steps:
         """Yield what the members do by themselves."""
         reports, (began_at, latest) = world.reports(), world.tenures()[-1]
-        if any(each.condition is Condition.CURRENT for each in reports.values()):
-            following = rules.next_tenure(self._configuration, latest, reports)
-            if following is not None:
-                yield (
-                    f"{following.build} {'pauses' if following.is_paused else 'begins'}",
-                    world.logging(following),
-                )
         for id_, report in reports.items():
             member = world.members[id_ - 1]
             if member.stored < member.custody.due:
                 yield f"{member.build} hands over", _written(world, id_, member)
-            if report.condition is not Condition.STANDING_BY:
+            if report.condition is Condition.CURRENT and member not in world.members[: id_ - 1]:
+                yield from self._switching(world, id_, reports)
+            if report.condition not in (Condition.STANDING_BY, Condition.FAULTY):
                 continue
             if (latest.accepted_by, latest.build) == (id_, member.build):
                 yield f"{member.build} repeats", world.having(id_, member._replace(accepted_at=began_at))
@@ -179,6 +244,26 @@ class Deployments:
                     f"{member.build} loads",
                     world.having(id_, member.loading(world.members[source - 1].snapshot)),
                 )
+
+    def _switching(self, world: World, id_: int, reports: dict[int, Report]) -> Steps:
+        """Yield what `Switch.advance` does."""
+        member = world.members[id_ - 1]
+        state, facts = member.state, (self._configuration, reports[id_], reports, member.rehearsed_in)
+        if (following := rules.proposal(*facts)) is not None:
+            build, after = chr(following.sources), world.logging(following)
+            can_work = state.is_readable_by(build) and not state.breaks_upgrade_of(build)
+            step = f"{build} {'pauses' if following.is_paused else 'begins'}"
+            yield step, after if can_work else after._replace(violation=FITS)
+        elif rules.needs_rehearsal(*facts):
+            if state.breaks_upgrade_of(member.build):
+                yield f"{member.build} fails", world.having(id_, member._replace(has_failed=True))
+            else:
+                yield (
+                    f"{member.build} rehearses",
+                    world.having(id_, member._replace(rehearsed_in=state.tenure)),
+                )
+        elif rules.may_upgrade(*facts):
+            yield f"{member.build} upgrades", world.logging(Command(state.tenure.stamp, member.build, True))
 
     def _events(self, world: World) -> Steps:
         """Yield what callers, operators and faults do."""
@@ -194,12 +279,11 @@ class Deployments:
 
     def _work(self, world: World, id_: int, member: Member) -> Steps:
         build, tenure = member.build, member.state.tenure
-        if (
-            world.budget.commands
-            and tenure.build == build
-            and not tenure.is_paused
-            and member.stored >= member.accepted_at
-        ):
+        is_tentative = rules.is_tentative(member.accepted_at, member.stored)
+        is_serving = member.has_state and rules.may_serve(
+            member.identity, tenure, is_unmigrated=member.is_unmigrated, is_tentative=is_tentative
+        )
+        if world.budget.commands and tenure.number and rules.may_propose(tenure, is_serving=is_serving):
             yield f"{build} proposes", world.spending("commands").logging(Command(tenure.stamp, build))
         if world.budget.snapshots and member.custody.is_native and member.state.applied > member.stored:
             yield f"{build} compacts", _written(world.spending("snapshots"), id_, member)
@@ -207,12 +291,12 @@ class Deployments:
             yield f"{build} stops", world.spending("stops").having(id_, member._replace(is_leaving=True))
         if member.is_leaving and rules.may_leave(self._configuration, world.reports()):
             stopped = member._replace(snapshot=member.state) if member.custody.is_native else member
-            for other in BUILDS:
+            for other in self._releases:
                 yield f"{build} restarts as {other}", world.having(id_, stopped.restarted(other))
 
     def _faults(self, world: World, id_: int, member: Member) -> Steps:
         build = member.build
-        for other in BUILDS if world.budget.crashes else ():
+        for other in self._releases if world.budget.crashes else ():
             yield (
                 f"{build} crashes, and runs {other}",
                 world.spending("crashes").having(id_, member.restarted(other)),
@@ -245,13 +329,13 @@ class Deployments:
             if (duty := next(self._duties(world), None)) is not None:
                 world = duty[1]
             elif (awaited := rules.awaited_tenure(reports := world.reports())) is not None:
-                if not self._has_crashes:
+                if not (self._has_crashes or rules.unfit(reports)):
                     return GOES_ON
                 id_ = awaited.accepted_by or 1
-                world = world.having(id_, world.members[id_ - 1].restarted(awaited.build))
+                world = world.having(id_, world.members[id_ - 1].restarted(chr(awaited.sources)))
             else:
                 latest, servers = rules.latest_tenure(reports), rules.best_servers(reports)
-                executes = servers and latest.allows(reports[servers[0]].build) and not latest.is_paused
+                executes = servers and latest.allows(reports[servers[0]].identity) and not latest.is_paused
                 if not (executes or rules.lacks_executor(self._configuration, reports)):
                     return GOES_ON
                 break
@@ -260,10 +344,10 @@ class Deployments:
 
 
 def _written(world: World, id_: int, member: Member) -> World:
-    if all(tenure.build != member.build for _, tenure in world.tenures()):
+    if all(tenure.sources != member.identity.sources for _, tenure in world.tenures()):
         return world._replace(violation=NO_CANARY)
     return world.having(id_, member._replace(snapshot=member.state))
 
 
 def _rank(member: Member) -> tuple[object, ...]:
-    return member.build, member.state.applied, member.stored, member[3:]
+    return member.build, member.state.applied, member.stored, member[3:-1], str(member.rehearsed_in)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from pathlib import Path
 from types import FunctionType, ModuleType
@@ -37,12 +37,32 @@ def imported_files() -> dict[bytes, int]:
     return _imported.copy()
 
 
+def is_program(module: str) -> bool:
+    """Whether a module belongs neither to Oarlock nor to the standard library."""
+    return package_of(module) not in _NOT_FOLLOWED
+
+
 def source_files(machine: MachineAdapter) -> list[Path]:
     """Return the files of the program's modules that a state machine uses."""
+    return [Path(file_of(each)) for each in source_modules(machine)]
+
+
+def source_modules(
+    machine: MachineAdapter,
+    submodules: Container[str] | None = None,
+    more: Callable[[str], Iterable[str]] = lambda module: (),
+) -> list[str]:
+    """Return the modules that define a state machine, and those of the program to which they refer.
+
+    Args:
+        submodules: If given, only these submodules of a package count. A package refers to all that any code
+            has imported, which varies between the processes of one program.
+        more: Returns further modules that a module depends on.
+    """
     kinds = [kind for each in (machine.backend.machine, *machine.parts) for kind in type(each).__mro__]
     defining = {kind.__module__ for kind in kinds}
     packages = {package_of(name) for name in defining}
-    found: dict[str, Path] = {}
+    found: dict[str, None] = {}
     left = [*defining]
     while left:
         name = left.pop()
@@ -50,13 +70,19 @@ def source_files(machine: MachineAdapter) -> list[Path]:
         if name in found or not file:
             continue
         installed = package_of(name) not in packages and is_installed(file)
-        if name not in defining and (installed or package_of(name) in _NOT_FOLLOWED):
+        if name not in defining and (installed or not is_program(name)):
             continue
-        found[name] = Path(file)
-        if package_of(name) not in _NOT_FOLLOWED:
-            for value in [*globals_of(sys.modules.get(name)).values()]:
-                if issubclass(type(value), ModuleType):  # `isinstance` would wake a lazy proxy.
-                    left.append(str(globals_of(value).get("__name__")))
-                elif issubclass(type(value), type | FunctionType):
-                    left.append(str(getattr(value, "__module__", "")))
-    return list(found.values())
+        found[name] = None
+        if is_program(name):
+            left += [*_referred_to_by(name, submodules), *more(name)]
+    return [*found]
+
+
+def _referred_to_by(module: str, submodules: Container[str] | None) -> Iterable[str]:
+    for key, value in [*globals_of(sys.modules.get(module)).items()]:
+        if issubclass(type(value), ModuleType):  # `isinstance` would wake a lazy proxy.
+            name = str(globals_of(value).get("__name__"))
+            if submodules is None or key in submodules or name != f"{module}.{key}":
+                yield name
+        elif issubclass(type(value), type | FunctionType):
+            yield str(getattr(value, "__module__", ""))

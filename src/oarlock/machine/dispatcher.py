@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from functools import partial
 from typing import Any, TypeVar, cast
 
@@ -23,7 +23,7 @@ from oarlock.errors import (
     with_code,
 )
 from oarlock.machine._compat import state_at
-from oarlock.machine.backends.base import Backend
+from oarlock.machine.backends.base import Backend, Upgrades
 from oarlock.machine.backends.bytes import BytesBackend
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE, NotEnabled
@@ -55,7 +55,7 @@ from oarlock.machine.evolution.compatibility import ClassSchema, checksum
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.levels import RELEASES, Since
 from oarlock.machine.parts import parts_by_path
-from oarlock.machine.ports import Capture, CaptureFailed, Command, Machine
+from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Machine, TakesLong
 from oarlock.machine.recent_commands import CommandRecord, RecentCommands
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.format import DecodedSnapshot
@@ -64,10 +64,19 @@ from oarlock.machine.tracebacks import drop_tracebacks
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
 from oarlock.machine.values.loans import Loans, current_loans
 from oarlock.machine.values.usual_calls import UsualCalls
-from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
+from oarlock.machine.versions import (
+    SWITCH,
+    ClusterVersion,
+    NewerVersion,
+    current_version,
+    encode_switch,
+    mark_of,
+)
 
 T = TypeVar("T")
 _number = msgspec.msgpack.Decoder(int)
+_UPGRADE_NAME = "_upgrade"
+"""The attribute in which an `upgrade_failure` names the method."""
 
 
 class Skipped(OarlockError):
@@ -155,6 +164,7 @@ class MachineAdapter:
                     self._usual_calls.add(name, form, target)
         self.cluster_version = ClusterVersion()
         self._loans = Loans(lambda: self.extensions.level >= Since.LOANS)
+        self._is_rehearsing = False
         self._sessions = Sessions()
         self.fingerprints = Fingerprints()
 
@@ -475,7 +485,7 @@ class MachineAdapter:
         except DECODE_ERRORS as error:
             raise self._incompatible(command, f"it is not an encoded command: {error}") from None
         try:
-            if self.extensions.tenure.number and runs_application(call.name):
+            if self.extensions.tenure.number and runs_application(call.name) and not self._is_rehearsing:
                 self._check_tenure(call, command)
             if call.session or call.name in MANAGEMENT:
                 result = self._apply_in_session(call, command)
@@ -643,26 +653,64 @@ class MachineAdapter:
                 f"the cluster has switched to version {wanted} of {label} at index {command.index}, but this"
                 f" code has version {self.code_version}. Downgrades are not possible: run the newer code"
             )
-        due = [each for each in self.commands.upgrades if self.version < each[0] <= wanted]
-        due.sort(key=lambda each: each[0])
+        before, due = self.version, self.upgrades_up_to(wanted)
         if due and self.backend.has_transactions:
             self.backend.migrate(due, command.index)
-        if wanted > self.version:  # even without an upgrade, because `snapshot` may depend on the version
-            self.last_run[SWITCH] = self.changed_at = command.index
+        if wanted > before:
             self.extensions.enable()
-        for version, method in () if self.backend.has_transactions else due:
-            self.cluster_version.number = version  # An upgrade sees its own version in `machine_version()`.
-            try:
-                self._loans.direct = False
-                method()
-                self._settle(method.__name__)
-            except Exception as error:
-                raise upgrade_failure(method, command.index, error) from error
-        self.cluster_version.number = max(self.version, wanted)
+        if not self.backend.has_transactions:
+            with self.backend.undoably() if self._is_rehearsing else nullcontext():
+                self._run_upgrades(due, command.index)
+        if self._is_rehearsing:
+            return before
+        if wanted > before:  # even without an upgrade, because `snapshot` may depend on the version
+            self.last_run[SWITCH] = self.changed_at = command.index
+        self.cluster_version.number = max(before, wanted)
         if self.on_change is not None:
             self.on_change("", ())
         self.fingerprints.add(command.index, SWITCH, self.version)
         return self.version
+
+    def upgrades_up_to(self, version: int) -> Upgrades:
+        """Return the `upgrade` methods that a switch to a version would run."""
+        due = [each for each in self.commands.upgrades if self.version < each[0] <= version]
+        return sorted(due, key=lambda each: each[0])
+
+    def _run_upgrades(self, upgrades: Upgrades, index: int) -> None:
+        before = self.version
+        try:
+            for version, method in upgrades:
+                self.cluster_version.number = version  # An upgrade sees its version in `machine_version()`.
+                try:
+                    self._loans.direct = False
+                    method()
+                    self._settle(method.__name__)
+                except Exception as error:
+                    raise upgrade_failure(method, index, error) from error
+        finally:
+            self.cluster_version.number = before
+            self._loans.stored.clear()
+
+    async def rehearse_upgrades(self, in_thread: InThread) -> None:
+        """Run the pending upgrades without an entry. The state is undefined until a snapshot is installed.
+
+        Raises:
+            IncompatibleCode: They have failed in any way. The cause is the application's exception.
+        """
+        self._is_rehearsing = True
+        try:
+            try:
+                self.apply([Command(self.applied_index + 1, 0, encode_switch(self.code_version))], 0)
+            except TakesLong as long:
+                await long.beside(in_thread)
+        except (Exception, SystemExit) as error:
+            cause = error.__cause__ if isinstance(error, IncompatibleCode) and error.__cause__ else error
+            name = getattr(error, _UPGRADE_NAME, f"to version {self.code_version}")
+            raise IncompatibleCode(
+                f"the upgrade {name} has failed: {type(cause).__name__}: {cause}"
+            ) from cause
+        finally:
+            self._is_rehearsing = False
 
     def _incompatible(self, command: Command, why: str) -> IncompatibleCode:
         return IncompatibleCode(
@@ -751,10 +799,12 @@ def _backend_of(machine: Any) -> Backend:
 
 def upgrade_failure(method: Callable[[], Any], index: int, error: Exception) -> IncompatibleCode:
     """Return the error that halts a member whose upgrade has raised an exception."""
-    return IncompatibleCode(
+    failure = IncompatibleCode(
         f"the upgrade {method.__qualname__} failed at index {index}: {type(error).__name__}: {error}. Fix "
         "it, and the member will run it again"
     )
+    setattr(failure, _UPGRADE_NAME, method.__qualname__)
+    return failure
 
 
 def skip_advice(command: Command) -> str:

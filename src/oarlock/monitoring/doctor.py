@@ -451,6 +451,8 @@ def _builds(view: _ClusterView) -> Iterator[Finding]:
     build = max(builds, key=lambda each: len(each.members))
     if all(each.outage for each in builds):
         yield critical("no member executes commands", build.outage)
+    elif refused := max(each.refused for each in builds):
+        yield warning(f"the build {build.in_force!r} stays in force", refused)
     elif build.in_force and build.in_force not in build.members.values():
         advice = "check again in a few seconds: unless the cluster switches, that build has to run once more"
         yield warning(f"no running member has the build {build.in_force!r}, which is in force", advice)
@@ -467,6 +469,8 @@ def _versions(view: _ClusterView) -> Iterator[Finding]:
         f"{name} has {version or 'not announced one'}" for name, version in sorted(machine.members.items())
     )
     text = f"the state machine is at version {machine.version}: {members}"
+    if machine.build is not None and machine.build.in_force and not machine.manual:
+        return  # The version changes together with the build.
     if machine.held_back_by:
         yield info(text, f"for the switch, deploy the new code to {', '.join(machine.held_back_by)}")
     elif machine.manual:

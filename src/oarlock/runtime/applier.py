@@ -124,6 +124,11 @@ class Applier:
         while self._waiting and self._task is None and not self._pauses:
             self._process(self._waiting.popleft())
 
+    @property
+    def is_applying(self) -> bool:
+        """Whether a batch or a snapshot is half done, or waits for the end of a pause."""
+        return self._task is not None or self._pauses > 0
+
     def pause(self) -> None:
         """Begin no further batch until `unpause` has been called once for each call of this method."""
         self._pauses += 1
@@ -375,5 +380,7 @@ class Applier:
         self.halted, self._held, self._held_bytes = None, [], 0
         self.raft.applied(snapshot.index)
         self.proposals.skipped(snapshot.term)
+        if self._gate is not None and self._gate.unreadable:
+            self.halt(StandsBy(self._gate.reason))
         self.reads.applied(snapshot.index)
         self.on_configuration()

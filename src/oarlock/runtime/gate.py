@@ -17,6 +17,10 @@ class Gate(Protocol):
     @property
     def may_snapshot(self) -> bool: ...
 
+    @property
+    def unreadable(self) -> str:
+        """Why the state machine lacks the state of the latest snapshot that was installed, or ""."""
+
     def admit(self, entries: Sequence[Entry]) -> int:
         """Return how many entries to apply before asking again. With 0, the member stands by."""
 

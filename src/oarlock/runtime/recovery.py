@@ -144,14 +144,18 @@ async def _replay(
     return True
 
 
-async def _apply(machine: Machine, entries: Sequence[Entry], in_thread: InThread) -> None:
-    commands = [
+def commands_in(entries: Sequence[Entry]) -> list[Command]:
+    """Return the commands among some entries, for which no caller waits."""
+    return [
         Command(each.index, each.term, each.data[TAG_BYTES:], None, each.time)
         for each in entries
         if each.kind is COMMAND
     ]
+
+
+async def _apply(machine: Machine, entries: Sequence[Entry], in_thread: InThread) -> None:
     try:
-        machine.apply(commands, entries[-1].index)
+        machine.apply(commands_in(entries), entries[-1].index)
     except TakesLong as long:
         await long.beside(in_thread)
 

@@ -64,6 +64,7 @@ class Rollout:
     Args:
         automatic: if False, the cluster only switches when `switch` is called.
         stamp: marks a switch as a command of the build in force, which runs the `upgrade` methods.
+        has_build: returns whether a build is in force. The version then changes together with the build.
     """
 
     def __init__(
@@ -73,11 +74,13 @@ class Rollout:
         *,
         automatic: bool = True,
         stamp: Callable[[bytes], bytes] = bytes,
+        has_build: Callable[[], bool] = lambda: False,
     ) -> None:
         self._runtime = runtime = table.runtime
         self._machine = machine
         self._automatic = automatic
         self.stamp = stamp
+        self._has_build = has_build
         self._clock = asyncio.get_running_loop().time
         self._reports = table.add_column(VersionReport, self._on_announcement)
         self._logged: tuple[Term, bytes] = (0, b"")
@@ -150,7 +153,7 @@ class Rollout:
                 await runtime.transfer_leadership(able[0])
             return
         version = self._common_version()
-        if version <= self._machine.version or self.manual:
+        if version <= self._machine.version or self.manual or self._has_build():
             return
         command = self.stamp(encode_switch(version))
         if self._logged != (runtime.term, command):
@@ -170,7 +173,7 @@ class Rollout:
             is_current = said is not None and said.configuration == runtime.configuration_index
             if not is_current and runtime.is_connected(member):
                 return False
-        return self.manual or self._common_version() <= self._machine.version
+        return self.manual or self._has_build() or self._common_version() <= self._machine.version
 
     def _common_version(self) -> int:
         """Return the highest version that all members have announced in the current configuration, or 0."""

@@ -32,7 +32,7 @@ from oarlock.runtime.ports import AdmissionCheck, LogStorage, SnapshotStorage, T
 from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
-from oarlock.runtime.recovery import InitialState, recover
+from oarlock.runtime.recovery import InitialState, prepare, recover
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
@@ -148,6 +148,7 @@ class Runtime:
         self._group = group
         self._host = msgspec.structs.replace(host or Host(), wake=self._wake, fail=self.fail)
         self._clock = self._host.clock
+        self.in_thread = self._host.in_thread
         self.limits = limits or RuntimeLimits()
         self._admission = founding
         self._refuse_when_full = refuse_when_full
@@ -500,6 +501,10 @@ class Runtime:
         self._running()
         return await self._snapshot_now()
 
+    async def read_snapshot(self, machine: Machine, index: Index) -> Any:
+        """Return a stored snapshot in the form that `machine.install` takes. Raises `StorageError`."""
+        return await self.in_thread(prepare, self._snapshot_storage, machine, index)
+
     def retry_snapshots(self) -> None:
         """End the delay that follows a failed snapshot, because its cause is gone."""
         self._snapshots.retry()
@@ -850,6 +855,16 @@ class Runtime:
     def is_faulty(self) -> bool:
         """Whether this member is halted for any other reason."""
         return self.halted is not None and not self.stands_by
+
+    @property
+    def is_applying(self) -> bool:
+        """Whether the state machine is in the middle of a batch, or is kept as it is for a capture."""
+        return self._applier.is_applying
+
+    @property
+    def fetch_problem(self) -> str:
+        """Why this member's disk or code could not take the latest snapshot that it has fetched, or ""."""
+        return self._fetching.local_problem
 
     @property
     def fetching(self) -> bool:

@@ -97,6 +97,8 @@ class SnapshotFetcher:
         """The InstallSnapshot request whose snapshot is being fetched."""
         self.received = 0
         """Bytes of the offered snapshot received so far."""
+        self.local_problem = ""
+        """Why the disk or the state machine has refused a snapshot, until one is installed."""
         self._task: asyncio.Task[None] | None = None
         self._stored: StoredSnapshot | None = None
         """The latest snapshot that arrived completely."""
@@ -181,6 +183,7 @@ class SnapshotFetcher:
             free_some(self._garbage)
             if self._garbage and (self._freeing is None or self._freeing.done()):
                 self._freeing = asyncio.get_running_loop().create_task(self._free_garbage())
+            self.local_problem = ""
             self.on_installed(stored)
             _log.info("installed a snapshot of %d bytes up to index %d", stored.size, snapshot.index)
 
@@ -238,12 +241,16 @@ class SnapshotFetcher:
         except (InvariantViolated, IncompatibleCode):
             raise
         except DiskFull as error:
-            return str(error), _NEXT_OFFER_SECONDS_DISK
+            self.local_problem = str(error)
         except DiskFailure:
             raise
         except Exception as error:
             # The state machine cannot read the data, or the user's code has raised.
-            return str(error) if isinstance(error, OarlockError) else repr(error), _NEXT_OFFER_SECONDS_DISK
+            problem = str(error) if isinstance(error, OarlockError) else repr(error)
+            if self._stale(offer):
+                return problem, 0.0
+            self.local_problem = problem
+        return self.local_problem, _NEXT_OFFER_SECONDS_DISK
 
     async def _fetch(self, storage: SnapshotStorage, offer: InstallSnapshot) -> str:
         """Fetch until the snapshot is durable. Return an error message, or "" on success."""

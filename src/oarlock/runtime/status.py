@@ -234,6 +234,8 @@ class BuildStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Why no member executes commands, and what to do; otherwise ""."""
     unprotected: str = ""
     """Why different code may execute an entry, although this member has a build; otherwise ""."""
+    refused: str = ""
+    """Why the build of a running member cannot come into force, and what to do; otherwise ""."""
 
 
 class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+
+import msgspec
 
 from oarlock.library.consistency import build_rules as rules
+from oarlock.library.consistency.build_identity import BuildIdentity
 from oarlock.library.consistency.logged_calls import call_in
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.tenure import (
     BEGIN_TENURE_PREFIX,
+    Build,
     Tenure,
     decode_tenure,
     runs_application,
     stamped,
 )
 from oarlock.machine.values.calls import decode_call
+from oarlock.machine.versions import SWITCH
 from oarlock.raft.types import Entry, EntryKind
 from oarlock.runtime.proposals import TAG_BYTES
 
+_SWITCH_NAME = msgspec.msgpack.encode(SWITCH)
 _ENTRY_BYTES = 200
 """Approximate memory overhead of an entry."""
 
@@ -26,21 +33,38 @@ class BuildGate:
     """Follows the tenures in one member's log. Implements `oarlock.runtime.gate.Gate`.
 
     Args:
-        own: This member's build, or "".
         may_refuse_replay: Returns whether the member's state comes from a replay that may yet be refused.
+        last_recorded: Returns the index up to which a replay is compared with what this member has recorded.
 
     Attributes:
+        own: This member's build, whose name is "" if it has none.
         awaits: The tenure of the entry before which the member has last stood by.
         latest: The latest tenure that is committed, even if the member has not applied it.
         backlog: The size of the entries that this member cannot put into a snapshot of its own.
         accepted_at: The index up to which an operator lets this member execute any build's commands.
+        inherited_at: The index up to which it may replay the commands of other source files with its name.
+        is_manual: Whether upgrades are left to an operator, so that a build has to suit the earlier version.
+        is_rehearsing: Whether upgrades are running that will be undone.
+        failed_upgrade: Why their rehearsal has failed, or "".
+        unreadable: Why this member could not load its newest snapshot, and so has no state; otherwise "".
         on_change: Called when the tenure changes, a snapshot is installed, or the member begins to stand by.
     """
 
-    def __init__(self, adapter: MachineAdapter, own: str, may_refuse_replay: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        adapter: MachineAdapter,
+        identity: BuildIdentity,
+        may_refuse_replay: Callable[[], bool],
+        last_recorded: Callable[[], int],
+    ) -> None:
         self._adapter = adapter
         self._may_refuse_replay = may_refuse_replay
-        self.own = own
+        self._last_recorded = last_recorded
+        self.own, self._checksums = identity
+        self.commands = tuple(sorted(self._checksums.values()))
+        self.is_manual = self.is_rehearsing = self._is_rewinding = False
+        self.failed_upgrade = self.unreadable = ""
+        self._held_version = self.inherited_at = 0
         self.custody = rules.Custody()
         self.awaits = self.latest = Tenure()
         self._latest_at = self.backlog = self.accepted_at = 0
@@ -55,36 +79,51 @@ class BuildGate:
     @property
     def is_in_force(self) -> bool:
         """Whether this member's build executes commands, as of its applied index."""
-        return self.tenure.allows(self.own)
+        return self.tenure.allows(self.own) and not self.unreadable
+
+    @property
+    def is_unmigrated(self) -> bool:
+        """Whether this member's commands and queries have to wait for its upgrades."""
+        if self._adapter.version >= self._adapter.code_version:
+            return self.is_rehearsing
+        return self.is_rehearsing or (bool(self.own.name and self.tenure.number) and not self.is_manual)
+
+    @property
+    def version(self) -> int:
+        """The latest version of the state machine that is committed, as far as this member knows."""
+        return max(self._adapter.version, self._held_version)
 
     @property
     def may_snapshot(self) -> bool:
         """Whether the member may write a snapshot. If not, it keeps the entries that a follower may need."""
         # A member that loaded a snapshot from before the first build could not tell that its cluster is new,
         # and would not let commands wait for that build.
-        is_too_early = bool(self.own) and not self.tenure.number and self._adapter.is_unused
+        is_too_early = bool(self.own.name) and not self.tenure.number and self._adapter.is_unused
         return self.has_own_state and not is_too_early and not self._may_refuse_replay()
 
     @property
     def has_own_state(self) -> bool:
         """Whether this member's build was in force with its present state."""
-        return self.custody.is_native and self._adapter.applied_index >= self.accepted_at
+        is_complete = self._adapter.applied_index >= self.accepted_at and not self.is_rehearsing
+        return self.custody.is_native and is_complete
 
     @property
     def reason(self) -> str:
+        if self.unreadable:
+            return f"it stands by, because it cannot load the state: {self.unreadable}"
         return f"it stands by, because the next entry is for {describe(self.awaits.build)}"
 
     def may_execute(self, index: int) -> bool:
-        return self.is_in_force or index <= self.accepted_at
+        return self.is_in_force or index <= max(self.accepted_at, self.inherited_at)
 
     def stamp(self, command: bytes) -> bytes:
         """Stamp a command of this member's own. It is void unless this member may propose commands."""
-        if not self.tenure.build or not self.is_in_force or self.tenure.is_paused:
+        if not self.tenure.build or not rules.may_propose(self.tenure, is_serving=self.is_in_force):
             return command
         return stamped(decode_call(command), self.tenure.stamp)[1]
 
     def admit(self, entries: Sequence[Entry]) -> int:
-        count = self._count_admitted(entries)
+        count = 0 if self.unreadable else self._count_admitted(entries)
         if not count:
             self.on_change()
         elif not self.custody.is_native:
@@ -95,7 +134,8 @@ class BuildGate:
         tenure, is_in_force = self.tenure, self.is_in_force
         for place, entry in enumerate(entries):
             if entry.data.startswith(BEGIN_TENURE_PREFIX, TAG_BYTES) and (new := _successor(tenure, entry)):
-                if rules.may_enter(self.own, tenure, new) or entry.index <= self.accepted_at:
+                build = Build(self.own.name) if entry.index <= self.inherited_at else self.own
+                if rules.may_enter(build, tenure, new) or entry.index <= self.accepted_at:
                     return place + 1  # The next entries are judged by the new tenure.
                 self.awaits = new
                 return place
@@ -106,9 +146,16 @@ class BuildGate:
                     and runs_application(call.name)
                     and not rules.may_apply(self.own, tenure, call.tenure)
                 ):
-                    self.awaits = tenure
-                    return place
+                    if not self._may_inherit(entry.index, call.name):
+                        self.awaits = tenure
+                        return place
+                    self.custody = rules.Custody(due=entry.index)
         return len(entries)
+
+    def _may_inherit(self, index: int, name: str) -> bool:
+        return index <= self.inherited_at and rules.may_inherit(
+            self.own, self.tenure, self._checksums.get(name), is_recorded=index <= self._last_recorded()
+        )
 
     def hold(self, entries: Sequence[Entry]) -> None:
         self._add_to_backlog(entries)
@@ -116,6 +163,8 @@ class BuildGate:
             if new := _successor(self.latest, entry):
                 self.latest, self._latest_at = new, entry.index
                 self.on_change()
+            elif entry.index > self._latest_at and not self.unreadable:
+                self._held_version = max(self._held_version, _version_in(self.latest, entry))
 
     def _add_to_backlog(self, entries: Sequence[Entry]) -> None:
         self.backlog += sum(len(each.data) + _ENTRY_BYTES for each in entries)
@@ -127,18 +176,39 @@ class BuildGate:
     def installed(self) -> None:
         """Note that a snapshot has replaced the state."""
         self.custody, self.backlog = rules.custody_of_snapshot(self.own, self.tenure), 0
+        self.unreadable = ""
         self._note_tenure()
 
+    def lose_state(self, error: Exception) -> None:
+        """Note that this member's code has refused the snapshot with which its log begins."""
+        self.custody, self.backlog, self.unreadable = rules.Custody(is_native=False), 0, str(error)
+        self.on_change()
+
+    @contextmanager
+    def rewinding(self) -> Iterator[None]:
+        """Ignore the tenures that a block applies for the second time."""
+        self._is_rewinding = True
+        try:
+            yield
+        finally:
+            self._is_rewinding = False
+
     def _enter(self, before: Tenure, index: int) -> None:
+        if self._is_rewinding:
+            return
         self.custody = rules.custody_in(self.tenure, index, self.own, before, self.custody)
         if self.is_in_force:
             self.backlog = 0
         self._note_tenure()
 
     def _note_tenure(self) -> None:
-        if self.tenure.number > self.latest.number:
-            self.latest = self.tenure
+        self.learn(self.tenure)
         self.on_change()
+
+    def learn(self, tenure: Tenure) -> None:
+        """Note a tenure that is committed."""
+        if tenure.number > self.latest.number:
+            self.latest = tenure
 
 
 def describe(build: str) -> str:
@@ -151,3 +221,12 @@ def _successor(tenure: Tenure, entry: Entry) -> Tenure | None:
         return None
     proposed = decode_tenure(entry.data[TAG_BYTES:])
     return proposed if tenure.is_followed_by(proposed) else None
+
+
+def _version_in(tenure: Tenure, entry: Entry) -> int:
+    """Return the version to which an entry switches, or 0."""
+    # The header of an array precedes the name.
+    if entry.kind is not EntryKind.COMMAND or not entry.data.startswith(_SWITCH_NAME, TAG_BYTES + 1):
+        return 0
+    call = decode_call(entry.data[TAG_BYTES:])
+    return 0 if tenure.voids(call.tenure) else msgspec.msgpack.decode(call.arguments[0], type=int)

@@ -11,10 +11,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from oarlock.errors import IncompatibleCode, OarlockError
+from oarlock.errors import DiskFailure, IncompatibleCode, OarlockError, StorageError
 from oarlock.host.pauses import activity
 from oarlock.library.backups import read_backup, write_backup
 from oarlock.library.consistency.build_gate import BuildGate
+from oarlock.library.consistency.build_identity import identify_build
 from oarlock.library.consistency.checksum_files import (
     DIRECTORY,
     ChecksumFiles,
@@ -85,7 +86,9 @@ class CheckedMachine:
         build: str | None = None,
     ) -> None:
         self.adapter = adapter
-        self.gate = BuildGate(adapter, build or "", self._may_refuse_replay)
+        self.code = identify(adapter)
+        identity = identify_build(build or "", adapter, self.code)
+        self.gate = BuildGate(adapter, identity, self._may_refuse_replay, self._last_recorded)
         if build is not None:
             adapter.may_execute = self.gate.may_execute
         self.files: ChecksumFiles | None = None
@@ -105,7 +108,6 @@ class CheckedMachine:
         self._data_dir = data_dir
         self._opened = self._has_run_before = self._is_verifying = False
         self._stops: dict[int, list[Callable[[], None]]] = {}
-        self.code = identify(adapter)
         self._outside_state = OutsideState(adapter)
         self.replay = ReplayCheck(adapter, RecordedChecksums())
         self.omissions: Sequence[str] = ()
@@ -153,7 +155,12 @@ class CheckedMachine:
     def is_verified(self) -> bool:
         """Whether the replay has ended, and this member executes commands."""
         has_replayed = self.applied_index >= self.replay.last and not self._is_verifying
-        return has_replayed and self.halted() is None and self.gate.is_in_force
+        is_intact = self.halted() is None and not self.gate.is_rehearsing
+        return has_replayed and is_intact and self.gate.is_in_force
+
+    def _last_recorded(self) -> int:
+        self.open()
+        return self.replay.last
 
     def record(self, index: int, sums: StateSums) -> None:
         """Store the checksums of a state, for the next replay."""
@@ -280,6 +287,8 @@ class CheckedMachine:
     def _check_capturable(self) -> None:
         if (error := self.halted()) is not None:
             raise OarlockError(f"this member applies nothing: {error}")
+        if self.gate.is_rehearsing:
+            raise CaptureFailed("an upgrade is being rehearsed")
         if not self.gate.has_own_state:
             raise OarlockError("another build is in force, whose snapshots this member fetches instead")
         if self._is_suspect() or self._is_verifying:
@@ -319,13 +328,30 @@ class CheckedMachine:
             chunks = Chunks(lambda: with_rests(again()))
         try:
             return self.adapter.prepare(chunks)
-        except NewerVersion:
-            raise
         except IncompatibleCode as error:
+            if self._can_stand_by():
+                return error
+            if isinstance(error, NewerVersion) and not self.gate.own.name:
+                raise
             raise UnreadableSnapshot(str(error)) from error
 
+    def _can_stand_by(self) -> bool:
+        """Whether the member is running, and has builds that let it vote and forward without a state."""
+        return self.captures is not None and bool(self.gate.own.name or self.gate.latest.stamp)
+
     def install(self, prepared: Any, applied_index: int) -> None:
-        self.adapter.install(prepared, applied_index)
+        if isinstance(prepared, IncompatibleCode):
+            return self.gate.lose_state(prepared)
+        try:
+            self.adapter.install(prepared, applied_index)
+        except DiskFailure:
+            raise
+        except StorageError as error:
+            if self._can_stand_by():
+                return self.gate.lose_state(error)
+            if self.gate.own.name:
+                raise UnreadableSnapshot(str(error)) from error.__cause__
+            raise
         self.gate.installed()
         for name in self.adapter.backend.changed_settings:
             _log.warning(

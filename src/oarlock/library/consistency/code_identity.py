@@ -83,6 +83,24 @@ def identify(adapter: MachineAdapter) -> Code:
     )
 
 
+def checksum_of_upgrades(adapter: MachineAdapter) -> int:
+    """Return a checksum like those in `Code.logic`, for all upgrades together."""
+    return _upgrade_checksum(adapter, _LogicReach(adapter))
+
+
+def names_in_commands(adapter: MachineAdapter) -> set[str]:
+    """Return the names that commands and upgrades use, also in the functions that they call."""
+    reach = _LogicReach(adapter)
+    _command_checksums(adapter, reach)
+    _upgrade_checksum(adapter, reach)
+    return reach.names()
+
+
+def _upgrade_checksum(adapter: MachineAdapter, reach: _Reach) -> int:
+    sums = [(version, reach.checksum(each, None)) for version, each in adapter.commands.upgrades]
+    return crc32(msgspec.msgpack.encode(sums))
+
+
 def _command_checksums(adapter: MachineAdapter, reach: _Reach) -> dict[str, int]:
     commands = {
         name: reach.checksum(each.method.__func__, each.method.__self__)  # type: ignore[attr-defined]
@@ -127,6 +145,10 @@ class _Reach:
             with suppress(Exception):
                 texts.add(_constant(name, value))
         return crc32(ascii(sorted(texts - {""})).encode())
+
+    def names(self) -> set[str]:
+        """Return the names in all functions that were followed so far."""
+        return {name for _, names in self._read.values() for name in names}
 
     def walk(
         self, left: list[tuple[str, Any]], machine: object, texts: set[str]

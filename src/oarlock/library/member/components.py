@@ -111,7 +111,11 @@ class Components:
         trusted.set()
         table = PeerTable(runtime)
         self.rollout = rollout = Rollout(
-            table, adapter, automatic=self._auto_upgrade, stamp=machine.gate.stamp
+            table,
+            adapter,
+            automatic=self._auto_upgrade,
+            stamp=machine.gate.stamp,
+            has_build=lambda: bool(machine.gate.latest.build),
         )
         peers = PeerCode(
             table,
@@ -133,13 +137,13 @@ class Components:
             holding=frontend.holding,
             cpu_time=self._cpu_time,
         )
-        self.builds = builds = Deployment(machine, frontend, table, safeguards.repair)
+        self.builds = builds = Deployment(machine, frontend, table, rollout, safeguards.repair)
         # The runtime is older than everything above, so it cannot get these two as arguments.
         runtime.machine_status = lambda: replace(safeguards.status(), build=builds.status())
         runtime.is_watched = frontend.is_watched
 
         safeguards.spawn(parts, table.run)
-        await safeguards.start(parts, admin_handlers)
+        await safeguards.start(parts, admin_handlers, builds.stand_by_without_state)
         safeguards.spawn(parts, builds.run)
         safeguards.spawn(parts, frontend.prepare)
         safeguards.spawn(parts, frontend.waits.run)

@@ -110,7 +110,13 @@ class Features:
         return self._machine.extensions.level <= Since.BUILT_INS
 
     def _needs_first_version(self) -> bool:
-        return self._machine.version < self._machine.code_version and self._machine.is_unused
+        machine = self._machine
+        # A build that is in force logs its version by itself.
+        return (
+            machine.version < machine.code_version
+            and machine.is_unused
+            and not machine.extensions.tenure.build
+        )
 
     async def _log_first_version(self) -> None:
         """Switch a new cluster to the highest version of all members that are there.

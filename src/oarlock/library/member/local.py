@@ -313,6 +313,7 @@ class LocalAccess(MemberAccess):
 
     async def upgrade(self, timeout: float) -> int:
         self.running()
+        await self._components.builds.switch.before_upgrade(timeout)
         version = await self._components.rollout.switch(timeout)
         if obstacle := await self.frontend.features.upgrade(timeout):
             _log.warning("cannot enable the features of this release: %s", obstacle)

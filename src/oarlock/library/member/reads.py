@@ -206,6 +206,8 @@ class Reads:
     def check_readable(self) -> None:
         """Raise `Stopped` or `Busy` if the state must not be read."""
         self.runtime.check_state()
+        if self.router is not None:
+            self.router.check_migrated()
         if not self._trusted.is_set():
             raise Busy(_UNVERIFIED)
 

@@ -92,13 +92,17 @@ class Safeguards:
         )
 
     async def start(
-        self, parts: AsyncExitStack, admin_handlers: Mapping[str, Callable[[], Awaitable[int]]]
+        self,
+        parts: AsyncExitStack,
+        admin_handlers: Mapping[str, Callable[[], Awaitable[int]]],
+        stand_by: Callable[[], None],
     ) -> None:
         """Replay the log up to the known commit index, and start the consistency checks.
 
         Args:
             parts: Collects the cleanup callbacks, which run before the runtime closes.
             admin_handlers: See `oarlock.library.member.admin_requests`.
+            stand_by: Lets a member that cannot read its snapshot stand by instead, if builds allow that.
 
         Raises:
             IncompatibleCode: The replay has failed.
@@ -111,7 +115,7 @@ class Safeguards:
                 _log.warning("%s", warning)
         self.spawn(parts, self._take_peer_states)
         with suppress(Stopped):  # The runtime's `failed` or `removed` tells the application why.
-            await self._replay()
+            await self._replay(stand_by)
         if isinstance(runtime.halted, IncompatibleCode):
             raise refusal_of(runtime.halted, self._machine.adapter)
         await self._deployment.load()
@@ -128,7 +132,7 @@ class Safeguards:
         runtime.snapshot_at_close = self._data_dir is not None and self._machine.can_snapshot
         parts.callback(self._prepare_close)
 
-    async def _replay(self) -> None:
+    async def _replay(self, stand_by: Callable[[], None]) -> None:
         """Apply what is known to be committed. If that fails, wait for a running peer's state."""
         runtime, clock = self._runtime, asyncio.get_running_loop().time
 
@@ -148,6 +152,7 @@ class Safeguards:
             if not runtime.fetching and clock() > began + patience:
                 return
             await asyncio.sleep(_POLL_SECONDS)
+            stand_by()
 
     def _is_replaying(self) -> bool:
         running = self._machine.adapter.running

@@ -55,17 +55,10 @@ class Hello(msgspec.Struct, frozen=True):
         settings = msgspec.structs.replace(assembly, data_dir=None, limits=limits, secrets=secrets)
         return cls(machine, settings, code, imported_files() if assembly.build else {}, is_under_gunicorn())
 
-    def build_with(self, files: dict[bytes, int]) -> str:
-        """Return the build of a member that has imported these files for this worker.
-
-        If they have changed since the worker imported them, they are not the build that it names. The result
-        is then unique to the member, so that several such members make no majority.
-        """
+    def build_with(self, files: dict[bytes, int]) -> tuple[str, int]:
+        """Return this worker's build, and a checksum of the files that a member has in another version."""
         changed = sorted((path, each) for path, each in self.files.items() if files.get(path, each) != each)
-        if not changed:
-            return self.settings.build
-        where = f"{self.settings.origin.name} ({crc32(repr(changed).encode()):x})"
-        return f"{self.settings.build} with changed files on {where}"
+        return self.settings.build, crc32(repr(changed).encode())
 
     def check(self, worker: Hello) -> None:
         """Raise `UsageError` if a worker's state machine or settings differ from the running member's."""

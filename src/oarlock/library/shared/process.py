@@ -102,7 +102,6 @@ async def _run(
             raise machine
         settings = msgspec.structs.replace(start.greeting.settings, data_dir=directory, secrets=start.secrets)
         files = imported_files() if settings.build else {}
-        settings = msgspec.structs.replace(settings, build=start.greeting.build_with(files))
         access = LocalAccess(machine, settings)
         await access.start()
     except OarlockError as error:

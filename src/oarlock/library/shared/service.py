@@ -52,7 +52,7 @@ class SharedService(Service):
         self._files, self._build = files, greeting.build_with(files)
         self._codes: dict[Connection, int] = {}
         """The checksum of each worker's code."""
-        self._builds: dict[Connection, str] = {}
+        self._builds: dict[Connection, tuple[str, int]] = {}
         self._overlapping: set[Connection] = set()
         """The workers with `Hello.may_overlap`."""
         self._early: set[Connection] = set()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, TypeVar
 
 from oarlock.machine.built_in.extensions import Extensions
@@ -102,6 +103,10 @@ class Backend(ABC):
     def migrate(self, upgrades: Upgrades, index: int) -> None:
         """Run upgrades. This may raise `TakesLong`, and the switch at `index` is then dispatched again."""
         raise NotImplementedError
+
+    def undoably(self) -> AbstractContextManager[object]:
+        """Return a context for upgrades that the installation of an earlier snapshot has to undo entirely."""
+        return nullcontext()
 
     def check_storage(self) -> None:  # noqa: B027
         """Raise `DiskFailure` if this member's disk, and not the command, has caused a failure."""

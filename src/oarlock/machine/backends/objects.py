@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, TypeVar
 
 from oarlock.errors import UsageError, invariant
@@ -33,6 +33,7 @@ from oarlock.machine.snapshots.state_sums import (
     columns_of,
     parse_key,
 )
+from oarlock.machine.snapshots.undo import resetting_changes
 from oarlock.machine.snapshots.writer import StateWriter
 from oarlock.machine.values.annotations import annotated_names
 from oarlock.machine.values.atoms import ATOMS
@@ -252,6 +253,18 @@ class ObjectBackend(Backend):
             )
         if used and derived.doubt:
             self.surprises["doubt"] = f"a snapshot may not have replaced all state, because {derived.doubt}"
+
+    @contextmanager
+    def undoably(self) -> Iterator[None]:
+        methods = self.loader.methods
+        with ExitStack() as undoing:
+            if methods.has_own_restore:
+                if methods.initial.copy is None:
+                    undoing.callback(self.reset)
+                for each in methods.initial_states():
+                    if each.copy is not None:
+                        undoing.enter_context(resetting_changes(each))
+            yield
 
     def leave_level(self, level: int) -> None:
         # Any member may have a snapshot with the settings, so all keep them, whatever they have loaded.

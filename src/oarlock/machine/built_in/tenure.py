@@ -7,6 +7,8 @@ proposer submits it again. So a build never gets a command that only another bui
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import msgspec
 
 from oarlock.machine.built_in.sessions import MANAGEMENT
@@ -15,6 +17,19 @@ from oarlock.machine.values.calls import Call, encode_decoded
 BEGIN_TENURE = "oarlock/begin_tenure"
 BEGIN_TENURE_PREFIX = b"\x92" + msgspec.msgpack.encode(BEGIN_TENURE)
 """The first bytes of that command, by which it can be found without decoding every entry."""
+
+
+class Build(NamedTuple):
+    """The code that a member runs."""
+
+    name: str
+    sources: int = 0
+    """A checksum of the source files of its class, or 0 if they are unknown, as for Oarlock 0.7."""
+
+    def matches(self, other: tuple[str, int]) -> bool:
+        """Whether two builds have one name, and are not known to have different source files."""
+        name, sources = other
+        return self.name == name and (self.sources == sources or not (self.sources and sources))
 
 
 class Tenure(msgspec.Struct, array_like=True, frozen=True):
@@ -28,19 +43,27 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
     """Whether commands wait, so that the snapshot of a member that stops has all of them."""
     accepted_by: int = 0
     """The member that an operator has told to execute the earlier commands again with this build, or 0."""
+    sources: int = 0
+    """The `Build.sources` in force. Oarlock 0.7 ignores this field and the next, and drops them."""
+    commands: tuple[int, ...] = ()
+    """A checksum of each command of those source files. Another version of Python yields other checksums."""
 
     @property
     def stamp(self) -> int:
         """The `Call.tenure` of the commands that are valid in this tenure."""
         return self.number if self.build or self.is_paused else 0
 
-    def allows(self, build: str) -> bool:
+    def allows(self, build: Build) -> bool:
         """Whether a member with this build may execute the commands of this tenure."""
-        return self.build == build or not self.number
+        return build.matches((self.build, self.sources)) or not self.number
 
     def voids(self, stamp: int) -> bool:
         """Whether a command of the application has no effect if it is logged in this tenure."""
         return self.number > 0 and stamp != self.stamp
+
+    def continued(self, *, is_paused: bool) -> Tenure:
+        """Return the next tenure of the same build."""
+        return Tenure(self.number + 1, self.build, is_paused, sources=self.sources, commands=self.commands)
 
     def is_followed_by(self, proposed: Tenure) -> bool:
         """Whether a logged tenure takes effect. Of several that members propose at once, the first does."""

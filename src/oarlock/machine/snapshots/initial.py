@@ -113,6 +113,11 @@ class InitialState:
         self._memos = _memos_among(objects, machine) if objects else set()
 
     @property
+    def machine(self) -> Any:
+        """The state machine itself."""
+        return self._machine
+
+    @property
     def anchors(self) -> list[Any]:
         """The objects of the state to which caches and constants refer."""
         return [*self._live_anchors.values()]

@@ -275,7 +275,7 @@ async def test_a_build_that_cannot_read_the_handed_over_state_is_rolled_back(sho
     await shops.stop("b")
     await shops["a"].submit(Shop.sell, 1)
     await shops.start("b", RetypedShop, waits=False)
-    await until(lambda: shops["a"].failed.done() or shops["b"].failed.done())
+    await until(lambda: "cannot load the state" in shops["b"].health().reason)
     await shops.stop("ab")
     await shops.start("ab", Shop)
     await shops["a"].submit(Shop.sell, 2)
@@ -399,8 +399,9 @@ class Priced(oarlock.StateMachine):
     total: int = 0
 
     @oarlock.command
-    def sell(self) -> None:
+    def sell(self) -> int:
         self.total += PRICE
+        return self.total
 """
 
 
@@ -411,11 +412,13 @@ async def test_a_shared_member_does_not_run_changed_files_as_its_workers_build(
     (shops.directory / "priced_shop.py").write_text(PRICED)
     (prices := shops.directory / "shop_prices.py").write_text("PRICE = 1")
     monkeypatch.syspath_prepend(shops.directory)
-    options = {"data_dir": shops.directory / "a", "initial_cluster": {"a": shops.urls["a"]}, "build": "v1"}
-    worker = oarlock.Replica(import_module("priced_shop").Priced(), name="a", shared=True, **options)
+    priced = import_module("priced_shop").Priced
+    await shops.start("abc", priced)
+    await shops.stop("a")
     prices.write_text("PRICE = 1000")
-    async with worker:
-        assert worker.status().machine.build.own.startswith("v1 with changed files on a")
+    await shops.start("a", priced, shared=True)
+    assert await shops["a"].submit(priced.sell) == 1
+    assert shops["a"].status().machine.build.members["a"] == "Priced with other source files"
 
 
 class Unannotated(oarlock.StateMachine):

@@ -123,7 +123,11 @@ async def test_a_member_that_can_write_no_snapshot_keeps_the_log_for_its_followe
 
 
 @pytest.mark.parametrize(("before", "after"), [("same", "same"), (None, "first"), (None, None)])
-async def test_a_leader_serves_the_follower_that_it_needs_to_verify_its_replay(shops, before, after):
+async def test_a_leader_serves_the_follower_that_it_needs_to_verify_its_replay(
+    shops, monkeypatch, before, after
+):
+    # With edited source files, the follower stands by until it knows that no member has the earlier ones.
+    monkeypatch.setattr(applier, "_HELD_BYTES_MAX", 1000 * SALES)
     await shops.start("abc", Till, build=before)
     await shops["a"].snapshot()
     await shops.stop("c")

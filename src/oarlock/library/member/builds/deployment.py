@@ -1,4 +1,4 @@
-"""`Deployment`: logs which build is in force, and gets the state to the members that run it."""
+"""`Deployment`: runs a member's duties in a deployment, and gets the state to the members that need it."""
 
 from __future__ import annotations
 
@@ -27,17 +27,18 @@ from oarlock.library.member.builds.peer_service import PeerService
 from oarlock.library.member.builds.readiness import Readiness
 from oarlock.library.member.builds.roster import Roster
 from oarlock.library.member.builds.router import Router
+from oarlock.library.member.builds.switch import Switch
 from oarlock.library.member.builds.tunnel import Segment, Tunnels
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS
-from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.tenure import Tenure, encode_tenure
-from oarlock.machine.levels import Since
+from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.raft import NodeId
 from oarlock.runtime.applier import StandsBy
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.peer_table import PeerTable
+from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.startup import Step
 from oarlock.runtime.status import BuildStatus
 
@@ -45,7 +46,6 @@ _log = logging.getLogger("oarlock.library")
 
 _TICK_SECONDS, _IDLE_SECONDS = 0.05, 0.25
 """How often a member looks at the reports during a deployment, and at other times."""
-_PROPOSAL_SECONDS = 1.0
 BACKLOG_BYTES_MAX = 64 << 20
 """With this much log, a member that stands by fetches a snapshot, so that it can drop the entries."""
 _STALL_SECONDS = 5.0
@@ -64,21 +64,40 @@ class Acceptance(msgspec.Struct, frozen=True, tag="acceptance"):
 class Deployment:
     """One member's part in deployments. It does nothing until the log or a member names a build."""
 
-    def __init__(self, machine: CheckedMachine, frontend: Frontend, table: PeerTable, repair: Repair) -> None:
+    def __init__(
+        self, machine: CheckedMachine, frontend: Frontend, table: PeerTable, rollout: Rollout, repair: Repair
+    ) -> None:
         self._machine, self._gate, self._frontend, self._repair = machine, machine.gate, frontend, repair
         self._runtime = frontend.runtime
         self._loop = asyncio.get_running_loop()
-        self._roster = Roster(table, machine)
+        self._roster = Roster(table, machine, rollout)
+        self.switch = Switch(self._roster, machine, frontend)
         self._readiness = Readiness(self._roster)
         self._service = PeerService(frontend, self._roster)
         self._is_active, self._news, self._updated = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._in_force = ""
+        self._refetched_for: tuple[str, int] | None = None
+        """The build that was in force when this member, without a state, last asked for a new snapshot."""
         self._gate.on_change = self._roster.on_news = self._on_news
         self._on_news()
+        if self._gate.own.name and self._runtime.configuration.ids == (self._runtime.node_id,):
+            self._inherit(self._runtime.raft.log.last_index)  # If its replay differs, it refuses to start.
+
+    def stand_by_without_state(self) -> None:
+        """Let a starting member that cannot read its snapshot vote and forward, if another has the state."""
+        runtime, roster = self._runtime, self._roster
+        if isinstance(runtime.halted, UnreadableSnapshot) and self._gate.own.name:
+            roster.update()
+            if any(
+                each.tenure.stamp and each.condition is not Condition.FAULTY
+                for each in roster.reports.values()
+            ):
+                self._gate.lose_state(runtime.halted)
+                runtime.halt(StandsBy(self._gate.reason))
 
     def _on_news(self, report: Report | None = None) -> None:
         self._news.set()
-        names_build = self._gate.own or self._gate.latest.stamp or self._gate.awaits.number
+        names_build = self._gate.own.name or self._gate.latest.stamp or self._gate.awaits.number
         if not self._is_active.is_set() and (names_build or (report is not None and report.build)):
             self._activate()
 
@@ -87,7 +106,11 @@ class Deployment:
         self._is_active.set()
         self._tunnels = Tunnels(self._send_segment, self._service.protocol, runtime.random.getrandbits(48))
         self._router = self._frontend.reads.router = Router(
-            roster, self._machine.adapter, self._tunnels, self._readiness.obstacle, self._awaits_first_build
+            roster,
+            self._machine.adapter,
+            self._tunnels,
+            self._readiness.obstacle,
+            self.switch.awaits_first_build,
         )
         if self._machine.captures is not None:
             self._machine.captures.is_urgent = lambda: roster.stored_index < self._gate.custody.due
@@ -109,7 +132,7 @@ class Deployment:
             async with asyncio.TaskGroup() as tasks:
                 for duty in (
                     self._catch_up,
-                    self._switch,
+                    self.switch.advance,
                     self._write_snapshot,
                     self._get_state,
                     self._hand_over,
@@ -134,6 +157,8 @@ class Deployment:
     def _update(self) -> None:
         self._news.clear()
         self._roster.update()
+        if self._gate.unreadable:  # The snapshot that it cannot read has the tenure, too.
+            self._gate.learn(rules.latest_tenure(self._roster.reports))
         self._readiness.update()
         self._router.update()
         if self._has_stopped():
@@ -141,14 +166,19 @@ class Deployment:
         if self._gate.latest.build != self._in_force:
             self._in_force = self._gate.latest.build
             _log.info(
-                "%s is in force, and this member runs %s", describe(self._in_force), describe(self._gate.own)
+                "%s is in force, and this member runs %s",
+                describe(self._in_force),
+                describe(self._gate.own.name),
             )
         self._updated.set()
         self._updated.clear()
 
     def _is_settled(self) -> bool:
         return all(
-            each.condition is Condition.CURRENT and each.build == self._gate.tenure.build and not each.leaving
+            each.condition is Condition.CURRENT
+            and self._gate.tenure.build == each.build
+            and self._gate.tenure.allows(each.identity)
+            and not (each.leaving or each.is_unmigrated)
             for each in self._roster.reports.values()
         )
 
@@ -167,79 +197,72 @@ class Deployment:
             await runtime.configuration_barrier()
             self._news.set()
 
-    # ---- Switching
-
-    def _awaits_first_build(self) -> bool:
-        if self._gate.latest.number or not all(each.build for each in self._roster.reports.values()):
-            return False
-        return self._frontend.features.could_begin_at(Since.BUILDS)
-
-    def _adoption_obstacle(self) -> str:
-        if self._machine.adapter.extensions.level >= Since.BUILDS or self._awaits_first_build():
-            return ""
-        return self._frontend.features.obstacle(Since.BUILDS)
-
-    def _due_tenure(self) -> Tenure | None:
-        roster, configuration = self._roster, self._runtime.configuration
-        if roster.own.tenure.number:
-            return rules.next_tenure(configuration, roster.own.tenure, roster.reports)
-        if self._adoption_obstacle() or not self._frontend.is_prepared:
-            return None
-        return rules.first_tenure(
-            configuration, roster.own, roster.reports, is_new=self._awaits_first_build()
-        )
-
-    async def _switch(self) -> None:
-        runtime, machine = self._runtime, self._machine
-        if self._roster.own.condition is not Condition.CURRENT or (tenure := self._due_tenure()) is None:
-            return
-        if machine.adapter.extensions.level < Since.BUILDS:
-            await runtime.submit(encode_enable(Since.BUILDS), None, _PROPOSAL_SECONDS)
-        is_switch, reports = tenure.build != self._gate.tenure.build, self._roster.reports
-        has_executor = any(self._gate.tenure.allows(reports[each].build) for each in self._roster.servers)
-        if is_switch and has_executor and not self._gate.is_in_force:
-            return  # That member knows whether it can write the snapshot.
-        if is_switch and self._gate.tenure.number and self._roster.is_capturing:
-            return  # The snapshot for the switch, and so all commands, would wait for that capture.
-        may_fail = self._gate.is_in_force and (machine.snapshot_problem or machine.omissions)
-        if is_switch and may_fail and not self._awaits_first_build():
-            await runtime.write_snapshot()  # If this fails, a switch would only stop the commands.
-        await runtime.submit(encode_tenure(tenure), None, _PROPOSAL_SECONDS)
+    # ---- Handing the state over
 
     async def _write_snapshot(self) -> None:
         machine, is_due = self._machine, self._roster.stored_index < self._gate.custody.due
         is_possible = self._gate.may_snapshot and machine.applied_index >= machine.replay.last
         if is_due and is_possible and not self._runtime.is_faulty:
-            await self._runtime.write_snapshot()
+            try:
+                await self._runtime.write_snapshot()
+            except StorageError:
+                self._roster.is_stuck = True
+                raise
+            self._roster.is_stuck = False
             self._update()
 
     async def _get_state(self) -> None:
         runtime, roster, gate = self._runtime, self._roster, self._gate
-        if runtime.stands_by and gate.latest.accepted_by == runtime.node_id and gate.latest.build == gate.own:
+        is_named = gate.latest.accepted_by == runtime.node_id and gate.latest.build == gate.own.name
+        if runtime.stands_by and is_named and not gate.unreadable:
             gate.accept_latest()
             self._machine.forget_replay()
             _log.warning(
                 "executing the entries from index %d to %d with %s, as an operator has asked",
-                *(runtime.applied_index + 1, gate.accepted_at, describe(gate.own)),
+                *(runtime.applied_index + 1, gate.accepted_at, describe(gate.own.name)),
             )
             runtime.resume()
         elif runtime.stands_by and (source := rules.state_source(roster.own, roster.reports)) is not None:
             snapshot = roster.announcements[source].snapshot
             if snapshot is not None and runtime.replace_state(source, snapshot):
                 _log.info("fetching the state of %s", member_name(runtime.raft, source))
-        elif gate.backlog > BACKLOG_BYTES_MAX and not runtime.is_faulty:
+        elif runtime.stands_by and rules.is_heir(runtime.configuration, roster.own, roster.reports):
+            if runtime.leader_id and not roster.silent() and not gate.unreadable:
+                self._inherit(runtime.commit_index)
+        elif (gate.backlog > BACKLOG_BYTES_MAX and not runtime.is_faulty) or self._needs_new_snapshot():
             await self._drop_backlog()
 
+    def _inherit(self, index: int) -> None:
+        """Replay the commands of other source files with this member's name, as far as they are unchanged."""
+        runtime, gate = self._runtime, self._gate
+        if gate.inherited_at <= runtime.applied_index < index and not runtime.fetching:
+            gate.inherited_at = index
+            if runtime.stands_by:
+                runtime.resume()
+
+    def _needs_new_snapshot(self) -> bool:
+        """Whether only a snapshot that no rule asks for can end this member's standby, or its failure."""
+        gate, roster = self._gate, self._roster
+        if not self._runtime.stands_by or rules.is_too_old(roster.own, roster.reports):
+            return False
+        if gate.unreadable:  # The values that it has refused may have been corrected since.
+            return self._refetched_for != (gate.latest.build, gate.latest.sources)
+        has_offers = all(roster.reports[each].offer for each in roster.servers)
+        return bool(self._runtime.fetch_problem) or (gate.latest.allows(gate.own) and has_offers)
+
     async def _drop_backlog(self) -> None:
-        runtime, reports = self._runtime, self._roster.reports
-        sources = [each for each in self._roster.servers if self._gate.latest.allows(reports[each].build)]
-        if not sources or runtime.node_id in sources:
+        runtime, reports, latest = self._runtime, self._roster.reports, self._gate.latest
+        sources = [each for each in self._roster.servers if latest.allows(reports[each].identity)]
+        if not sources or runtime.node_id in sources or self._gate.is_rehearsing:
             return
         why = StandsBy("it replaces its log by a snapshot of the build in force")
         if not runtime.stands_by:  # It has only had the commands of locks and sessions.
             self._gate.awaits = self._gate.tenure
             runtime.halt(why)
-        await self._repair.fetch_from(sources[0], runtime.applied_index)
+        before = runtime.applied_index
+        await self._repair.fetch_from(sources[0], before)
+        if runtime.applied_index > before:
+            self._refetched_for = latest.build, latest.sources
         while runtime.halted is why:
             runtime.resume()
             await asyncio.sleep(_TICK_SECONDS)
@@ -249,10 +272,12 @@ class Deployment:
         runtime, roster = self._runtime, self._roster
         if runtime.leader_id != runtime.node_id or self._gate.latest.allows(self._gate.own):
             return
+        if self._gate.latest.is_paused:
+            return  # This member's build may be about to take over.
         priorities = {each.id: each.priority for each in runtime.configuration.members}
         for member in filter(runtime.configuration.is_voter, roster.servers):
             report = roster.reports[member]
-            is_fit = self._gate.latest.allows(report.build) and not report.leaving
+            is_fit = self._gate.latest.allows(report.identity) and not report.leaving
             if is_fit and priorities.get(member, 0) >= priorities.get(runtime.node_id, 0):
                 with suppress(ChangeRefused, RequestTimeout):
                     await runtime.transfer_leadership(member)
@@ -279,7 +304,7 @@ class Deployment:
         if not is_dispensable:
             _log.warning(
                 "stopping, although no other member is known to have the state: %s may have to run once more",
-                describe(self._gate.own),
+                describe(self._gate.own.name),
             )
         with suppress(OarlockError):  # The runtime has logged the error.
             await self._write_snapshot()
@@ -326,7 +351,10 @@ class Deployment:
         if (
             tenure := rules.accepting_tenure(self._runtime.configuration, self._gate.latest, reports)
         ) is None:
-            raise UsageError("a majority of the voters has to run the build that is to be accepted")
+            raise UsageError(
+                self._readiness.refusal()
+                or "a majority of the voters has to run the build that is to be accepted"
+            )
         return tenure
 
     async def first_unaccepted(self) -> int:
@@ -345,7 +373,7 @@ class Deployment:
             else:
                 self._log_acceptance(runtime.node_id, request)
             await asyncio.sleep(_IDLE_SECONDS)
-        if self._gate.latest != request.tenure:
+        if self._gate.latest.accepted_by != request.tenure.accepted_by:
             raise UsageError("the build in force has changed meanwhile: check the members' health again")
         return first
 
@@ -357,9 +385,9 @@ class Deployment:
     # ---- Status
 
     def _health_problem(self) -> str:
-        if self._gate.own and self._awaits_first_build():
+        if self._gate.own.name and self.switch.awaits_first_build():
             return "the cluster has not logged its build yet"
         return self._readiness.problem()
 
     def status(self) -> BuildStatus | None:
-        return self._readiness.status(self._adoption_obstacle()) if self._is_active.is_set() else None
+        return self._readiness.status(self.switch.adoption_obstacle()) if self._is_active.is_set() else None

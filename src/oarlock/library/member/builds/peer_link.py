@@ -102,7 +102,7 @@ class PeerLink(Link):
         server = self._roster.reports.get(self._server)
         if server is None or self._has_refused or self._has_better_server or not self.is_connected:
             return False
-        return server.tenure.allows(server.build) and not server.tenure.is_paused
+        return server.tenure.allows(server.identity) and not server.tenure.is_paused
 
     async def send(
         self, command: bytes, timeout: float, patience: float = 0.0, overtime: float = 0.0

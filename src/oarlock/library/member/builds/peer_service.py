@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from oarlock.errors import Busy, UsageError, WrongVersion, with_code
+from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_gate import describe
 from oarlock.library.member.builds.roster import Roster
 from oarlock.library.member.frontend import Frontend
@@ -38,7 +39,7 @@ class PeerService(Service):
         if not runs_application(call.name):
             return self.frontend.start_here(call, data, timeout, reply)
         tenure = self._roster.gate.tenure
-        if tenure.is_paused or not self._roster.is_in_force:
+        if not rules.may_propose(tenure, is_serving=self._roster.is_in_force):
             raise with_code(Busy("this member executes no commands now"), "other_build")
         try:
             self.frontend.start_here(*stamped(call, tenure.stamp), timeout, reply)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Callable
 
@@ -13,7 +14,14 @@ from oarlock.library.consistency.build_rules import Condition, Report
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
-from oarlock.runtime.peer_table import PeerTable
+from oarlock.runtime.peer_table import VALID_SECONDS, PeerTable
+from oarlock.runtime.rollout import Rollout
+
+_CONNECT_SECONDS = 2.0
+"""For how long after this member's start a member that is not connected may still turn out to be running."""
+_UPGRADE_SECONDS = 300.0
+"""How long the report of a connected member counts while an upgrade may be blocking its event loop."""
+_FAILURE_LENGTH_MAX = 2000
 
 
 class Announcement(msgspec.Struct, frozen=True, tag="build"):
@@ -23,7 +31,7 @@ class Announcement(msgspec.Struct, frozen=True, tag="build"):
     snapshot: StoredSnapshot | None
     """The snapshot that the report offers."""
     is_transferring: bool
-    """Whether the sender is capturing its state, or fetching a snapshot."""
+    """Whether the sender is capturing its state, fetching a snapshot, or about to run an upgrade."""
     sources: int
     """The sender's `Code.sources`."""
     heard: tuple[NodeId, ...]
@@ -36,11 +44,16 @@ class Roster:
     Attributes:
         leaving: The members that this one is about to stop or to remove.
         servers: The members to which calls can be forwarded, possibly including this one.
+        is_stuck: Whether the latest attempt to write a snapshot for another build has failed.
         on_news: Called with the report of another member, if it has changed.
     """
 
-    def __init__(self, table: PeerTable, machine: CheckedMachine) -> None:
+    def __init__(self, table: PeerTable, machine: CheckedMachine, rollout: Rollout) -> None:
+        self._rollout = rollout
+        self.is_stuck = False
         self.runtime, self.gate, self._machine = table.runtime, machine.gate, machine
+        self._clock = asyncio.get_running_loop().time
+        self._started_at = self._clock()
         self.announcements: dict[NodeId, Announcement] = {}
         self.reports: dict[NodeId, Report] = {}
         self.leaving: list[NodeId] = []
@@ -68,45 +81,95 @@ class Roster:
     @property
     def is_tentative(self) -> bool:
         """Whether the state has an operator's new outcome that a restart might not reproduce."""
-        return self.gate.accepted_at > 0 and self.stored_index < self.gate.accepted_at
+        return self.gate.accepted_at > 0 and rules.is_tentative(self.gate.accepted_at, self.stored_index)
 
     @property
     def is_in_force(self) -> bool:
         """Whether calls run on this member's own state, as far as builds are concerned."""
-        return self.gate.is_in_force and not self.runtime.stands_by and not self.is_tentative
+        gate = self.gate
+        return not self.runtime.stands_by and rules.may_serve(
+            gate.own, gate.tenure, is_unmigrated=gate.is_unmigrated, is_tentative=self.is_tentative
+        )
+
+    def silent(self) -> list[NodeId]:
+        """Return the members without a report that may be running all the same."""
+        is_early = self._clock() < self._started_at + _CONNECT_SECONDS
+        runtime = self.runtime
+        return [
+            each
+            for each in runtime.others
+            if each not in self.reports and (is_early or runtime.is_connected(each))
+        ]
 
     def update(self) -> None:
         """Forget the members that are gone, and send this member's report if it has changed or is due."""
         column, own_id = self._column, self.runtime.node_id
         column.expire()
-        own = self._describe()
-        self.announcements = {own_id: own} | column.current
-        self.reports = {member: each.report for member, each in self.announcements.items()}
-        self.servers = rules.best_servers(self.reports)
-        column.describe = lambda peer: own
+        versions = self._rollout.latest()
+        self.gate.is_manual = any(each is not None and not each.automatic for each in versions.values())
+        self.reports = reports = {own_id: self._report()}
+        for member, each in column.current.items():
+            reports[member] = each.report
+            if each.report.is_hasty and (said := versions.get(member)) is not None:  # compat-peer: 0.7
+                reports[member] = replace(each.report, code_version=said.version)
+        reports[own_id] = replace(self.own, wants=rules.wanted_build(self.runtime.configuration, reports))
+        self.announcements = {own_id: self._announcement(self.own)} | column.current
+        self.servers = rules.best_servers(reports)
+        column.describe = self._announcement_to
         column.announce()
 
-    def _describe(self) -> Announcement:
+    def _report(self) -> Report:
         runtime, gate = self.runtime, self.gate
-        may_offer = self.stored_index >= gate.custody.due and not runtime.raft.unverified
-        report = Report(
-            gate.own,
+        is_due = self.stored_index < gate.custody.due
+        return Report(
+            gate.own.name,
             self._condition(),
             gate.tenure,
             runtime.applied_index,
-            offer=self.stored_index if may_offer else 0,
+            offer=0 if is_due or runtime.raft.unverified else self.stored_index,
             awaits=gate.awaits if runtime.stands_by else None,
             leaving=tuple(self.leaving),
+            sources=gate.own.sources,
+            commands=gate.commands,
+            code_version=self._machine.adapter.code_version,
+            version=gate.version,
+            is_unmigrated=gate.is_unmigrated,
+            failure=self._failure()[:_FAILURE_LENGTH_MAX].encode(errors="backslashreplace").decode(),
+            is_stuck=is_due and self.is_stuck,
+            is_hasty=False,
         )
-        snapshots = runtime.raft.snapshots
-        is_transferring = runtime.fetching or self.is_capturing
-        return Announcement(
-            report, snapshots.intact, is_transferring, self._machine.code.sources, (*self._column.current,)
+
+    def _failure(self) -> str:
+        gate = self.gate
+        if problem := gate.unreadable or (self.runtime.stands_by and self.runtime.fetch_problem):
+            return f"it cannot load the state: {problem}"
+        # If another member has succeeded, the cause was local, and the migrated state may well work.
+        return gate.failed_upgrade if gate.version < self._machine.adapter.code_version else ""
+
+    def _announcement(self, report: Report) -> Announcement:
+        runtime, gate = self.runtime, self.gate
+        is_next = report.wants == gate.own or gate.is_in_force
+        is_upgrading = gate.is_rehearsing or (report.is_unmigrated and is_next and not report.failure)
+        is_transferring = (
+            runtime.fetching or self.is_capturing or (is_upgrading and report.condition is Condition.CURRENT)
         )
+        snapshot, heard = runtime.raft.snapshots.intact, (*self._column.current,)
+        return Announcement(report, snapshot, is_transferring, self._machine.code.sources, heard)
+
+    def _announcement_to(self, peer: NodeId) -> Announcement:
+        own = self.announcements[self.runtime.node_id]
+        # compat-peer: 0.7, which would switch to a build that is unfit
+        if (
+            peer in self.reports
+            and self.reports[peer].is_hasty
+            and self.runtime.node_id in rules.unfit(self.reports)
+        ):
+            return replace(own, report=replace(own.report, condition=Condition.FAULTY))
+        return own
 
     def _condition(self) -> Condition:
         runtime = self.runtime
-        if runtime.is_faulty or runtime.failed.done() or runtime.removed.done():
+        if runtime.is_faulty or self.gate.unreadable or runtime.failed.done() or runtime.removed.done():
             return Condition.FAULTY
         if runtime.stands_by:
             return Condition.STANDING_BY
@@ -116,7 +179,8 @@ class Roster:
 
     def _receive(self, sender: NodeId, announcement: Announcement) -> None:
         before = self._column.current.get(sender)
-        self._column.store(sender, announcement)
+        may_block = announcement.is_transferring and announcement.report.is_unmigrated
+        self._column.store(sender, announcement, _UPGRADE_SECONDS if may_block else VALID_SECONDS)
         if self.runtime.node_id not in announcement.heard:
             self._column.repeat(sender)
         # `update` drops the report of a member to which this one cannot send, so that would always be news.

@@ -9,8 +9,9 @@ from functools import partial
 from itertools import count
 from typing import TypeVar
 
-from oarlock.errors import Busy, OutcomeUnknown, RequestTimeout, Stopped, UsageError, WrongVersion
+from oarlock.errors import Busy, OutcomeUnknown, RequestTimeout, Stopped, UsageError, WrongVersion, with_code
 from oarlock.library.changes import StateChange
+from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_gate import describe
 from oarlock.library.member.builds.line import Line
 from oarlock.library.member.builds.peer_link import PeerLink
@@ -75,6 +76,11 @@ class Router:
         """Whether reads use this member's state, which has to include what forwarded calls have seen."""
         is_usable = self._roster.is_in_force and self._machine.applied_index >= self._seen.index
         return is_usable or self._runtime.is_faulty
+
+    def check_migrated(self) -> None:
+        """Raise `Busy` if this member's queries would meet a state that its build has yet to migrate."""
+        if self._roster.gate.is_unmigrated:
+            raise with_code(Busy("this member stands by until its upgrades have run"), "other_build")
 
     def update(self) -> None:
         """Follow a `Roster.update`."""
@@ -146,8 +152,7 @@ class Router:
                     # Only commands with equal timeouts share a bundle.
                     return await here(*stamped(call, route), max(round(deadline - self._clock(), 2), 0.001))
                 except (Busy, OutcomeUnknown) as error:
-                    # A member only stands by after its tenure, so a stamped command that is pending is void.
-                    is_repeatable = not error.outcome_unknown or route > 0 or call.name in MANAGEMENT
+                    is_repeatable = rules.may_repeat(call.name, route, outcome_unknown=error.outcome_unknown)
                     if error.code != "other_build" or not is_repeatable or self._clock() >= deadline:
                         raise
                 finally:
