@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from typing import Any
 
 import pytest
 
+from oarlock.errors import StorageError
+from oarlock.monitoring.doctor import diagnose
+from oarlock.monitoring.metrics import member_metrics
 from oarlock.storage.memory_files import MemoryFiles
 from tests.runtime.cluster import SNAPSHOTS, Cluster, Node
 from tests.runtime.test_snapshots import SOON, settle, without_a_follower, write
@@ -46,6 +50,29 @@ async def test_a_snapshot_is_replaced_each_time_that_it_is_deleted_or_truncated(
             lose(SNAPSHOTS / name)
             await asyncio.sleep(6)
             assert node.files.contents(SNAPSHOTS / name) == content
+
+
+async def test_a_snapshot_without_room_is_reported_until_it_is_written(monkeypatch: Any) -> None:
+    def refuse(operation: str, path: Any) -> None:
+        if operation == "create" and path.parent == SNAPSHOTS:
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    def reports() -> tuple[bool, bool]:
+        status = node.runtime.status()
+        [metric] = [each for each in member_metrics(status) if each.name == "oarlock_snapshot_failing"]
+        return bool(metric.samples[0].value), "cannot write a snapshot" in str(diagnose({"a:1": status}))
+
+    async with Cluster(size=1, policy=SOON) as cluster:
+        node = await cluster.leader()
+        await write(node, 30)
+        with monkeypatch.context() as patch:
+            patch.setattr(node.files, "before", refuse)
+            delete_snapshots(node)
+            with pytest.raises(StorageError):
+                await node.runtime.write_snapshot()
+            assert reports() == (True, True)
+            assert "out of space" in node.runtime.status().snapshot.problem
+        await until(lambda: reports() == (False, False))
 
 
 async def test_a_deleted_snapshot_is_no_obstacle_to_pruning(caplog: Any) -> None:

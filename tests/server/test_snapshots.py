@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
 from oarlock.client import Client, GetResponse
@@ -64,3 +66,14 @@ async def test_a_new_member_receives_the_snapshot_and_the_later_entries(place: P
         hashes.append((await client.hash_kv(before.header.revision)).hash)
         assert (await client.get("", prefix=True)).kvs == before.kvs
     assert hashes[0] == hashes[1]
+
+
+@pytest.mark.slow
+async def test_a_server_replaces_a_deleted_snapshot_before_it_stops(place: Place) -> None:
+    settings = place.settings("a")
+    server = await place.start(settings)
+    await server.replica.write_snapshot()
+    shutil.rmtree(settings.data_dir / "snapshots")
+    await place.stop(server)
+    assert [*settings.data_dir.glob("snapshots/*.snap")]
+    await place.start(settings)

@@ -74,7 +74,6 @@ async def delete_and_restart(volume: Path, url: str, mebibytes: int, sql: str) -
         async with member(volume, url) as replica:
             assert await replica.query(Events.count) == count
             await replica.submit(Events.add, [b"new"])
-            replica._access.running().retry_snapshots()
             await replica.snapshot()
             assert replica.status().snapshot.size < 100_000
 

@@ -252,6 +252,26 @@ def test_a_bank_survives_kills_full_disks_and_a_migration(tmp_path: Path) -> Non
     subprocess.run(["unshare", "--mount", "--map-root-user", *program], cwd=ROOT, check=True, timeout=300)
 
 
+async def test_a_member_replaces_a_deleted_snapshot_on_request_and_before_it_closes(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replica = await cluster.start(Bank, build="one")
+    await replica.submit(Bank.transfer, "ann", "bob", 1)
+    await replica.snapshot()
+    full = shutil.disk_usage(tmp_path)._replace(free=0)
+    for step in (replica.snapshot, replica.close):
+        shutil.rmtree(tmp_path / "a/snapshots")
+        with (
+            monkeypatch.context() as patch
+        ):  # The delay after this failure must not keep the step from writing.
+            patch.setattr(shutil, "disk_usage", lambda path: full)
+            with pytest.raises(oarlock.StorageError):
+                await replica.snapshot()
+        await step()
+        assert [*(tmp_path / "a").glob("snapshots/*.snap")]
+    assert await (await cluster.start(Bank, build="two")).query(Bank.last_id) == 1
+
+
 class CountingBank(Bank):
     @oarlock.command
     def count(self) -> int:

@@ -60,6 +60,7 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _alarms,
         _differences,
         _machines,
+        _snapshots,
         _versions,
         _builds,
         _blocked_commits,
@@ -431,14 +432,21 @@ def _machines(view: _ClusterView) -> Iterator[Finding]:
             yield critical(
                 f"{name} applies nothing: {machine.halted}", "use the other members meanwhile", status.id
             )
-        elif machine.snapshot_problem:
-            text = f"{name} cannot write a snapshot: {machine.snapshot_problem}"
-            yield warning(text, "fix the cause: the log grows until a snapshot succeeds", status.id)
         for text in machine.warnings:
             yield warning(f"on {name}, {text}", "correct the class", status.id)
         if machine.quarantined:
             text = f"{name} keeps diverged states in quarantine: {', '.join(machine.quarantined)}"
             yield info(text, "they are backups: remove them if you do not need them", status.id)
+
+
+def _snapshots(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.participating:
+        machine = status.machine
+        if machine is not None and machine.halted:
+            continue
+        if problem := (machine and machine.snapshot_problem) or status.snapshot.problem:
+            text = f"{view.name(status.id)} cannot write a snapshot: {problem}"
+            yield warning(text, "fix the cause: the log grows until a snapshot succeeds", status.id)
 
 
 def _builds(view: _ClusterView) -> Iterator[Finding]:

@@ -67,7 +67,7 @@ def member_metrics(status: Status) -> Iterator[Metric]:
     yield from _consensus(status)
     yield from _peers(status)
     yield from _machine(status)
-    problem = status.machine and status.machine.snapshot_problem
+    problem = status.snapshot.problem or (status.machine and status.machine.snapshot_problem)
     yield gauge("oarlock_snapshot_failing", "Whether the last snapshot failed.", bool(problem))
     yield histogram_family(
         "etcd_network_peer_round_trip_time_seconds",

@@ -371,7 +371,11 @@ class Runtime:
 
     async def _write_last_snapshot(self) -> None:
         sound = self.halted is None and not self.raft.unverified
-        if self.snapshot_at_close and sound and not self.failed.done() and not self.removed.done():
+        if not sound or self.failed.done() or self.removed.done():
+            return
+        await self._snapshots.check_file()
+        if self.snapshot_at_close or self._snapshots.needs_replacement:
+            self._snapshots.retry()  # There will be no later attempt.
             self._proposals.close()  # callers need not wait for the snapshot
             self._reads.close()
             with suppress(StorageError):  # already reported, and the Raft log has everything
@@ -511,6 +515,7 @@ class Runtime:
 
     async def _snapshot_now(self) -> StoredSnapshot:
         snapshots, index = self._snapshots, self.applied_index
+        await snapshots.check_file()
         await self._snapshot_written()
         snapshots.take()
         await self._snapshot_written()

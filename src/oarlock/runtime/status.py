@@ -91,6 +91,8 @@ class SnapshotStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes that have arrived."""
     to_receive: int = 0
     """Size of the snapshot that is being fetched."""
+    problem: str = ""
+    """Why snapshots are failing, or why the newest one is unusable; "" if neither is the case."""
 
 
 class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -630,6 +632,7 @@ def _snapshot_status(snapshots: SnapshotWriter, fetching: SnapshotFetcher, now: 
         size=0 if newest is None else newest.size,
         age=None if snapshots.taken_at is None else now - snapshots.taken_at,
         writing=snapshots.writing,
+        problem=snapshots.problem,
         fetching_from="" if offer is None else hexadecimal(offer.holder),
         fetching_index=0 if offer is None else offer.snapshot.index,
         received=0 if offer is None else fetching.received,

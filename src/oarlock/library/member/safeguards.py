@@ -229,8 +229,7 @@ class Safeguards:
     async def snapshot(self) -> int:
         """Write a snapshot, and return its index. Raises `StorageError`."""
         level = self._machine.adapter.extensions.level
-        if NEEDS_UPGRADE in self._machine.snapshot_problem:
-            self._runtime.retry_snapshots()
+        self._runtime.retry_snapshots()  # The caller may have removed the cause of the last failure.
         try:
             return (await self._runtime.write_snapshot()).snapshot.index
         except StorageError:
