@@ -19,7 +19,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all test-newest wine celery airflow mutations coverage timings types check package bench sim site site-check proto clean
+.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all test-newest wine celery airflow mutations coverage timings types check package images bench sim site site-check proto clean
 
 help: ## Show the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -113,6 +113,9 @@ check: lint types ## Lint, types (of the guides' programs, too), layering.
 
 package: $(READY) ## Build the wheel, and test it with the newest and with the lowest dependencies.
 	$(BIN)/python scripts/check_package.py
+
+images: ## Build the images of deploy/, and run their programs. Needs root, buildah and debootstrap.
+	scripts/check_images.sh
 
 bench: $(READY) ## Compare the library with PostgreSQL and hashicorp/raft, ready members with Redis, and the server with etcd.
 	$(BIN)/python benchmarks/against_postgres.py --snapshots
