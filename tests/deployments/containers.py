@@ -42,15 +42,20 @@ _NAMESPACES = ("unshare", "--map-root-user", "--pid", "--mount-proc", "--kill-ch
 _CALL_INTERVAL = 0.03
 """The pause between two calls of a client, which leaves CPU time for the starting processes."""
 
+_LOGGING = """
+import logging
+logging.basicConfig(level=logging.INFO, format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
+"""
+"""Ends the module of the class, which is all that the member's process imports."""
+
 _APP = """
-import json, logging, os
+import json, os
 from pathlib import Path
 from flask import Flask, request
 from oarlock import CommandFailed, RequestError
 from oarlock.sync import Replica
 from shop import Shop
 
-logging.basicConfig(level=logging.INFO, format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
 replica = Replica(Shop(), **json.loads(Path("settings.json").read_text()))
 replica.start()
 app = Flask(__name__)
@@ -114,8 +119,10 @@ class Container:
         return (self.directory / "log").read_text()
 
     def install(self, release: Release) -> None:
-        """Replace the files, as `git pull` does."""
-        (self.directory / "shop.py").write_text(release.source)
+        """Replace the files that differ, as `git pull` does."""
+        module, source = self.directory / "shop.py", release.source + _LOGGING
+        if not module.exists() or module.read_text() != source:
+            module.write_text(source)
         settings = {"data_dir": str(self.data_dir), "build": release.build, **self.settings}
         (self.directory / "settings.json").write_text(json.dumps(settings))
 

@@ -42,6 +42,8 @@ def test_each_build_serves_after_a_full_stop_and_keeps_every_answer(tmp_path: Pa
         with containers.load("visit") as ledger:
             for build in range(ROUNDS + 1):
                 containers.stop()
+                # A killed member leaves its socket behind, even if it happens to have a recent snapshot.
+                assert not any(os.path.lexists(each.data_dir / "SOCKET") for each in containers.values())
                 containers.start(release(build))
                 containers.until_healthy()
                 ledger.until_answered(names, 20)
@@ -68,8 +70,8 @@ def test_a_killed_sole_member_goes_on_once_its_build_has_run_again(tmp_path: Pat
             containers.stop()
             containers.start(release(build))
             containers.until_healthy()
-        sole.submit("visit", "second")
-        assert sole.query("visits") == [["first", 1, 1], ["second", 2, 2]]
+            sole.submit("visit", "later")
+        assert sole.query("visits") == [["first", 1, 1], ["later", 2, 1], ["later", 3, 2]]
 
 
 def test_a_reload_changes_the_build_without_a_failed_call(tmp_path: Path) -> None:
