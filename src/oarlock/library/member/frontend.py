@@ -106,7 +106,12 @@ class Frontend:
         if (router := self.reads.router) is None:
             return await self._wait_for_leader_here(timeout)
         deadline = self._loop.time() + timeout
-        await router.read(self._wait_for_leader_here, router.forward_barrier, timeout)
+        try:
+            await router.read(self._wait_for_leader_here, router.forward_barrier, timeout)
+        except RequestTimeout:
+            if self.runtime.leader_id or not (why := self.reads.why_no_leader()):
+                raise
+            raise RequestTimeout(timeout, False, why) from None
         await router.wait_for_first_build(deadline)
 
     async def _wait_for_leader_here(self, timeout: float) -> None:

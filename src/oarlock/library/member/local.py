@@ -51,6 +51,7 @@ from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_s
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
 from oarlock.machine.commands import CommandTable
+from oarlock.machine.declare import kind_of
 from oarlock.machine.values.calls import decode_call
 from oarlock.node.source import SOURCE, read_source
 from oarlock.raft import Configuration, NodeId, Role
@@ -265,7 +266,7 @@ class LocalAccess(MemberAccess):
         return await self.frontend.send(decode_call(command), command, timeout)
 
     async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
-        run = prepare_query(question.machine, question.method, question.args, question.kwargs)
+        run = prepare_query(question.machine, self._function_of(question), question.args, question.kwargs)
         self.running()
         return await self.frontend.query(question, timeout, max_staleness, run)
 
@@ -275,8 +276,22 @@ class LocalAccess(MemberAccess):
 
     def peek(self, question: QueryCall, timeout: float) -> Any:
         self.working()
-        run = partial(run_query, question.machine, question.method, question.args, question.kwargs)
+        run = partial(
+            run_query, question.machine, self._function_of(question), question.args, question.kwargs
+        )
         return self._own_loop.call(partial(self.frontend.reads.peek, run), timeout)
+
+    def _function_of(self, question: QueryCall) -> Callable[..., Any]:
+        """Return the function that answers a query, which the caller may have taken from a base class.
+
+        A forwarded query is found by its name. With a build, a local one has to be as well, or the answer
+        would change whenever this member stands by.
+        """
+        method = question.method
+        if not self._assembly.build:  # compat-api: 0.7
+            return method
+        override: Callable[..., Any] = getattr(type(question.machine), method.__name__)
+        return override if kind_of(override) == kind_of(method) else method
 
     def applied_index(self) -> int:
         self.running()

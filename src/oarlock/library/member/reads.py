@@ -251,9 +251,12 @@ class Reads:
         try:
             await self._retry_barrier(timeout)
         except RequestTimeout:
-            status = self.runtime.status()
-            why = "; ".join(filter(None, (disconnected_peers(status), status.waiting)))
-            raise RequestTimeout(timeout, False, why) from None
+            raise RequestTimeout(timeout, False, self.why_no_leader()) from None
+
+    def why_no_leader(self) -> str:
+        """Return which members are disconnected, and what this one waits for."""
+        status = self.runtime.status()
+        return "; ".join(filter(None, (disconnected_peers(status), status.waiting)))
 
     async def next_change(self, after: int) -> StateChange:
         """Wait indefinitely until the application's state has changed after a log index."""

@@ -28,6 +28,7 @@ from oarlock.errors import (
     OarlockError,
     RequestTimeout,
     ResultTooLarge,
+    Stopped,
     UsageError,
     WireError,
     with_code,
@@ -350,6 +351,9 @@ class Connection(asyncio.Protocol):
         self._bytes[waits] += len(data)
         if isinstance(request, OarlockError):
             return self.fail(pending, request)
+        if self._reads.runtime.removed.done() and isinstance(request, Submit | Query):
+            # No leader would answer, so the request could only time out.
+            return self.fail(pending, Stopped("this member was removed from the cluster"))
         timeout = _timeout_of(request)
         try:
             if isinstance(request, Submit):

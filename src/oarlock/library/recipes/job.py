@@ -430,8 +430,10 @@ class Job(Lease, Generic[T]):
                 maybe_applied |= error.outcome_unknown
                 raise
 
+        # A refund is needed when the TTL is shorter than a request, so the TTL alone would cancel it.
+        seconds = min(self._handle.timeout, max(self._ttl, ABANDON_SECONDS))
         with suppress(OarlockError):  # the task then expires
-            is_settled = await self._retry(settle, self._loop.time() + min(self._handle.timeout, self._ttl))
+            is_settled = await self._retry(settle, self._loop.time() + seconds)
             if is_settled and verdict.outcome == "bury":
                 log_death(self._label, self.attempt, verdict.error)
 

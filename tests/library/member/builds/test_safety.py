@@ -142,3 +142,17 @@ async def test_peek_shows_no_state_that_is_older_than_a_forwarded_answer(shops: 
     assert before_the_entry.value.code == at_the_entry.value.code == "other_build"
     await shops.deploy("b", NewShop)
     assert await comes_true(lambda: asyncio.to_thread(canary.peek, Shop.sold), oarlock.Busy) == [(1, "Shop")]
+
+
+class DiscreetShop(Shop):
+    @oarlock.query
+    def sold(self) -> list[tuple[int, str]]:
+        return [(item, "") for item, _ in self.sales]
+
+
+async def test_an_overridden_query_has_the_same_answer_on_a_member_that_stands_by(shops: Shops) -> None:
+    await shops.start("abc", DiscreetShop)
+    await shops.deploy("a", DiscreetShop, build="next")
+    await shops["b"].submit(Shop.sell, 1)
+    assert [await each.query(Shop.sold) for each in shops.values()] == [[(1, "")]] * 3
+    assert shops["b"].peek(Shop.sold) == [(1, "")]
