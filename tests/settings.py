@@ -1,7 +1,7 @@
 """Environment variables that turn the deterministic test run into a longer or stricter one.
 
 - `NIGHTLY=1`: randomized tests run more seeds and rounds. Members start as in production (`fork_server`),
-  and background clients never slow down (`pace`).
+  background clients never slow down (`pace`), and tests run in all shared `setups`.
 - `SEED=n`: randomized tests use new seeds, starting at n, and Hypothesis draws new examples.
 - `TIMED=1`: time limits that depend on the machine are enforced (`make timings`).
 - `CI`: a failed download fails the test instead of skipping it.

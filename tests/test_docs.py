@@ -29,6 +29,9 @@ from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE
 from tests.server.api.single import SingleMember
 from tests.settings import seed_or
+from tests.setups.marks import in_process, local_state
+from tests.setups.replica import in_setup
+from tests.setups.setup import Setup
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
@@ -259,7 +262,9 @@ async def test_the_job_in_the_guide_to_elections_continues_after_an_outage(tmp_p
 
 
 @pytest.mark.processes
-def test_the_example_with_three_members_in_one_process_works(tmp_path: Path) -> None:
+@pytest.mark.setups
+@in_process
+def test_the_example_with_three_members_in_one_process_works(tmp_path: Path, setup: Setup) -> None:
     inventory = blocks(ROOT / "docs/guide/library/embed.md", "python")[0]
     trial = blocks(ROOT / "docs/guide/library/test-your-state-machine.md", "python")[-1]
     program = f"{inventory}\nimport asyncio\nfrom contextlib import AsyncExitStack\nasync def main():\n"
@@ -267,21 +272,24 @@ def test_the_example_with_three_members_in_one_process_works(tmp_path: Path) -> 
     with contextlib.closing(PortReservation()) as ports:
         for port in ("7001", "7002", "7003"):
             program = program.replace(f":{port}", f":{ports.take()}")
-        command = [sys.executable, "-c", program]
+        command = [sys.executable, "-c", in_setup(program, setup)]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=200)
     assert done.returncode == 0, done.stderr
     assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.processes
-def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path) -> None:
+@pytest.mark.setups
+def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path, setup: Setup) -> None:
     shop, visitors = blocks(ROOT / "docs/guide/library/batteries.md", "python")
     with contextlib.closing(PortReservation()) as ports:
         code = shop.replace("127.0.0.1:7001", f"{HOST}:{ports.take()}")
         assert code != shop
-        command = [sys.executable, "-c", code]
+        (tmp_path / "program.py").write_text(in_setup(code, setup))
+        command = [sys.executable, "program.py"]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=100)
-        assert (done.returncode, done.stderr, done.stdout) == (0, "", "1\ndeliver oar\n")
+        assert (done.returncode, done.stdout) == (0, "1\ndeliver oar\n"), done.stderr
+        assert setup.standby or not done.stderr  # Members of a larger cluster may wait for each other.
     names: dict[str, Any] = {}
     exec(visitors, names)
     entrance, seen = names["Visitors"](), []
@@ -292,7 +300,9 @@ def test_the_programs_in_the_guide_to_batteries_work(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-async def test_the_programs_in_the_guide_without_asyncio_work(tmp_path: Path) -> None:
+@pytest.mark.setups
+@local_state
+async def test_the_programs_in_the_guide_without_asyncio_work(tmp_path: Path, setup: Setup) -> None:
     client = blocks(ROOT / "docs/guide/server/python-client.md", "python")[-2]
     [replica] = blocks(ROOT / "docs/guide/library/sync.md", "python")
     with contextlib.closing(PortReservation()) as ports:
@@ -305,7 +315,7 @@ async def test_the_programs_in_the_guide_without_asyncio_work(tmp_path: Path) ->
                 code = program.replace("127.0.0.1:2379", member.endpoint).replace("127.0.0.1:7001", peer)
                 assert code != program
                 run = partial(subprocess.run, cwd=tmp_path, capture_output=True, text=True, timeout=100)
-                done = await asyncio.to_thread(run, [sys.executable, "-c", code])
+                done = await asyncio.to_thread(run, [sys.executable, "-c", in_setup(code, setup)])
                 assert (done.returncode, done.stderr) == (0, "")
                 assert re.fullmatch(expected, done.stdout), done.stdout
 

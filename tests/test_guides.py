@@ -53,8 +53,10 @@ async def test_the_program_for_users_of_etcd3_works(server: str, tmp_path: Path,
 
 
 @pytest.mark.processes
-def test_flask_answers_from_the_replicated_state(tmp_path: Path) -> None:
-    (tmp_path / "app.py").write_text(blocks(GUIDE / "library/web.md", "python")[-1])
+@pytest.mark.parametrize("build", [None, "4f2a9c1"])
+def test_flask_answers_from_the_replicated_state(tmp_path: Path, build: str | None) -> None:
+    before, after = blocks(GUIDE / "library/web.md", "python")[-1].split("shared=True")
+    (tmp_path / "app.py").write_text(f"{before}build={build!r}, shared=True{after}")
     with contextlib.closing(PortReservation()) as ports:
         address = f"{HOST}:{ports.take()}"
         command = "gunicorn --preload --workers 1 --threads 8 app:app --bind"

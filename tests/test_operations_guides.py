@@ -16,7 +16,7 @@ import prometheus_client
 import pytest
 from celery import Celery
 
-from oarlock import Replica
+import oarlock
 from oarlock.batteries import Dict
 from oarlock.client import Client, txn
 from oarlock.server.processes import HOST, PortReservation
@@ -48,6 +48,8 @@ async def first_line(code: str, names: dict[str, Any]) -> tuple[Any, ...]:
     return printed.value.args
 
 
+@pytest.mark.setups
+@pytest.mark.usefixtures("setup")
 async def test_a_member_in_a_program_has_probes_and_metrics(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -58,7 +60,7 @@ async def test_a_member_in_a_program_has_probes_and_metrics(
     with contextlib.closing(PortReservation()) as ports:
         url = f"http://{HOST}:{ports.take()}"
         peers = {"a": f"http://{HOST}:{ports.take()}"}
-        names = {"Replica": Replica, "Inventory": Dict[str, int], "peers": peers}
+        names = {"Replica": oarlock.Replica, "Inventory": Dict[str, int], "peers": peers}
         exec(monitored.replace("monitor=7201", f"monitor={url!r}"), names)
         async with names["replica"]:
             exec(registered, names)

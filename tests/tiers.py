@@ -3,7 +3,7 @@
 | tier | markers | run by |
 |---|---|---|
 | `first` | none, or `promise` | `make test` |
-| `faults` | `slow` or `processes` | `make test-faults` |
+| `faults` | `slow`, `processes` or `repeated` | `make test-faults` |
 | `peers` | `peers`, or a fixture that provides etcd, a browser or the previous release | `make test-peers` |
 | `mutations` | `mutations` | `make mutations` |
 | `types` | `types` | `make check` |
@@ -27,6 +27,7 @@ _TIER_OF_MARKER = {
     "mutations": "mutations",
     "types": "types",
     "peers": "peers",
+    "repeated": "faults",
     "promise": "first",
     "processes": "faults",
     "slow": "faults",

@@ -31,9 +31,30 @@ from oarlock.sim import StormFailed, storm
 from tests.deployments import banks
 from tests.library.fleet import fleet_in
 from tests.polling import PATIENCE, insist, until
+from tests.setups.marks import executes, local_state, plain_only
+from tests.setups.setup import Setup
 from tests.test_docs import ROOT, blocks
 
 SECRET = "the secret of the guides' examples"
+SQLITE_INVENTORY = """
+import oarlock
+
+class Inventory(oarlock.SqliteMachine):
+    schema = "create table stock (item text primary key, count integer check (count >= 0))"
+
+    @oarlock.command
+    def take(self, item: str, count: int) -> int:
+        return self.add(item, -count)
+
+    @oarlock.command
+    def add(self, item: str, count: int) -> int:
+        self.db.execute("replace into stock values (?, ?)", (item, self.left(item) + count))
+        return self.left(item)
+
+    @oarlock.query
+    def left(self, item: str) -> int:
+        return sum(count for [count] in self.db.execute("select count from stock where item = ?", (item,)))
+"""
 
 
 def examples(page: str) -> list[str]:
@@ -58,6 +79,12 @@ class Reader:
     def with_free_ports(self, text: str) -> str:
         return re.sub(r"[\d.]+:7[01]01", lambda address: self.addresses[address[0]], text)
 
+    def define(self, example: str) -> None:
+        """Run an example with classes, and save it for the process of a shared member."""
+        with Path("inventory.py").open("a") as file:
+            file.write(example)
+        exec(compile(example, "inventory", "exec", dont_inherit=True), self.names)
+
     async def run(self, example: str, **names: Any) -> None:
         self.names.update(names)
         await run(self.with_free_ports(example), self.names)
@@ -75,23 +102,25 @@ class Reader:
 
 
 @pytest.fixture
-def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reader]:
+def reader(setup: Setup, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reader]:
     monkeypatch.chdir(tmp_path)
-    # A busy machine must cause neither a timeout nor an election.
-    patient = partial(oarlock.Replica, request_timeout=PATIENCE, election_timeout=30)
-    monkeypatch.setattr(oarlock, "Replica", patient)
-    with contextlib.closing(PortReservation()) as ports:
+    monkeypatch.syspath_prepend(tmp_path)
+    # A busy machine must cause neither a timeout nor an election. Companions may have to repeat their first.
+    election_timeout = None if setup.standby else 30
+    patient = partial(oarlock.Replica, request_timeout=PATIENCE, election_timeout=election_timeout)
+    with contextlib.closing(PortReservation()) as ports, monkeypatch.context() as patch:
+        patch.setattr(oarlock, "Replica", patient)
         reader = Reader(ports)
         monkeypatch.setitem(sys.modules, "inventory", reader.module)
-        exec(
-            compile(examples("guide/library/embed")[0], "inventory", "exec", dont_inherit=True), reader.names
-        )
+        reader.define(SQLITE_INVENTORY if setup.sqlite else examples("guide/library/embed")[0])
         yield reader
 
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.setups]
+on_both_kinds = pytest.mark.setups(sqlite=True)
 
 
+@on_both_kinds
 async def test_the_inventory_runs_and_refuses_to_take_too_much(reader: Reader, capsys: Any) -> None:
     _, run_it, handle_errors, exactly_once = examples("guide/library/embed")
     await reader.run(run_it.partition("\n")[2])  # with one member instead of the three in its first line
@@ -105,7 +134,8 @@ async def test_the_inventory_runs_and_refuses_to_take_too_much(reader: Reader, c
         assert await replica.query(inventory.left, "oar") == 1
 
 
-async def test_reads_watches_and_changes_show_the_stock(reader: Reader, capsys: Any) -> None:
+@on_both_kinds
+async def test_reads_watches_and_changes_show_the_stock(reader: Reader, setup: Setup, capsys: Any) -> None:
     program, react, follow, _ = examples("guide/library/read-and-watch")
     await reader.run(program.replace("asyncio.run(main())", "await main()"))
     assert capsys.readouterr().out == "2\n2\nleft: 2\nleft: 1\nleft: 0\n"
@@ -118,9 +148,9 @@ async def test_reads_watches_and_changes_show_the_stock(reader: Reader, capsys: 
         reacting.cancel()
         reloaded: list[int] = []
         following = asyncio.create_task(reader.run(follow, show=reloaded.append, last_index=0))
-        await until(lambda: reloaded == [4])  # Nobody had listened, so there is a gap.
+        await until(lambda: reloaded[:1] == [4])  # Nobody had listened, so there is a gap.
         await replica.submit(inventory.take, "oar", 1)
-        await until(lambda: "oar 3\n" in capsys.readouterr().out)
+        await until(lambda: reloaded[-1] == 3 if setup.standby else "oar 3\n" in capsys.readouterr().out)
         following.cancel()
 
 
@@ -164,7 +194,8 @@ async def test_the_exporter_misses_nothing_across_a_failure_and_a_restart(reader
             raise outages.pop()
         saved[number] = item
 
-    await reader.run(examples("guide/library/read-and-watch")[-1], save_sale=save_sale)
+    reader.define(examples("guide/library/read-and-watch")[-1])
+    reader.names["save_sale"] = save_sale
     till, sales = reader.names["Till"], {number: f"oar {number}" for number in range(1, 21)}
     async with reader.member(till()) as replica:
         for item in sales.values():
@@ -176,6 +207,7 @@ async def test_the_exporter_misses_nothing_across_a_failure_and_a_restart(reader
         await asyncio.wait([exporting])
 
 
+@local_state
 async def test_the_leader_runs_its_function_and_is_announced(reader: Reader, capsys: Any) -> None:
     async def send_next_reminder(fencing_token: int) -> None:
         raise LookupError(f"no reminder for token {fencing_token}")
@@ -192,6 +224,8 @@ async def test_the_leader_runs_its_function_and_is_announced(reader: Reader, cap
         listening.cancel()
 
 
+@on_both_kinds
+@executes
 async def test_a_member_is_added_and_removed(reader: Reader) -> None:
     _, add, join, remove, *_ = examples("guide/library/membership")
     async with reader.member(reader.names["Inventory"]()) as first:
@@ -203,6 +237,8 @@ async def test_a_member_is_added_and_removed(reader: Reader) -> None:
         assert {member.name for member in first.members} == {"a"}
 
 
+@on_both_kinds
+@executes
 async def test_a_member_adds_itself_and_leaves(reader: Reader) -> None:
     add_self, *_, leave, _ = examples("guide/library/membership")
     inventory = reader.names["Inventory"]
@@ -215,6 +251,7 @@ async def test_a_member_adds_itself_and_leaves(reader: Reader) -> None:
         assert {member.name for member in first.members} == {"a"}
 
 
+@on_both_kinds
 async def test_a_member_runs_with_a_secret_from_a_file_or_without_a_disk(
     reader: Reader, tmp_path: Path
 ) -> None:
@@ -226,6 +263,7 @@ async def test_a_member_runs_with_a_secret_from_a_file_or_without_a_disk(
 
 
 @pytest.mark.processes
+@on_both_kinds
 async def test_members_and_clients_accept_certificates_and_a_token(reader: Reader) -> None:
     create = blocks(ROOT / "docs/guide/server/tls.md", "sh")[0].replace("member.", "a.")
     create += "openssl rand -hex 32 | tee tokens > token"
@@ -237,11 +275,13 @@ async def test_members_and_clients_accept_certificates_and_a_token(reader: Reade
 
     shop, _, serve = examples("guide/library/remote")
     serve = serve.replace("0.0.0.0", "10.0.0.1").replace('"data"', '"shop"')
-    await reader.run(shop + serve.replace("tls=trust", f"tls=trust, request_timeout={PATIENCE}"))
+    reader.define(shop)
+    await reader.run(serve.replace("tls=trust", f"tls=trust, request_timeout={PATIENCE}"))
     async with reader.names["replica"], reader.names["client"] as client:
         assert await client.query(client.machine.sold_out, "oar")
 
 
+@plain_only
 async def test_the_shop_puts_its_build_in_force(reader: Reader, tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("GIT_SHA", "4f2a9c1")
     with closing(PortReservation()) as ports:
@@ -252,6 +292,7 @@ async def test_the_shop_puts_its_build_in_force(reader: Reader, tmp_path, monkey
             assert replica.status().machine.build.in_force == "4f2a9c1"
 
 
+@plain_only
 async def test_the_bank_keeps_its_old_behavior_until_the_switch(reader: Reader) -> None:
     await reader.run(examples("guide/library/deploy")[2])
     bank = reader.names["Bank"]()
@@ -261,6 +302,7 @@ async def test_the_bank_keeps_its_old_behavior_until_the_switch(reader: Reader) 
         bank.pay_in("ann", 70)
 
 
+@local_state
 async def test_the_shop_with_a_renamed_and_a_removed_field_reads_its_orders(reader: Reader) -> None:
     class Order(pydantic.BaseModel):
         customer: str
@@ -280,8 +322,9 @@ async def test_the_shop_with_a_renamed_and_a_removed_field_reads_its_orders(read
         assert shop.orders[1].model_dump() == {"buyer": "ann"}
 
 
+@local_state
 async def test_the_shop_for_a_large_state_restarts_from_its_snapshot(reader: Reader) -> None:
-    await reader.run(*examples("guide/library/large-states"))
+    reader.define(*examples("guide/library/large-states"))
     shop, oar = reader.names["Shop"], reader.names["Article"]("oar", 2)
     async with reader.member(shop()) as replica:
         await replica.submit(shop.stock, 1, oar)
@@ -290,6 +333,7 @@ async def test_the_shop_for_a_large_state_restarts_from_its_snapshot(reader: Rea
         assert restarted.articles == {1: oar}
 
 
+@local_state
 async def test_the_bank_skips_the_entry_that_has_stopped_it(
     reader: Reader, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -315,6 +359,7 @@ def short_storm(machine: Any, seeds: Iterable[int] = (1,), **options: Any) -> No
     storm(machine, seeds=seeds, members=3, seconds=1.0, fresh_processes=False, **options)
 
 
+@plain_only
 async def test_a_storm_calls_the_bank_with_the_chosen_arguments(reader: Reader) -> None:
     class Bank(oarlock.StateMachine):
         @oarlock.command
@@ -354,6 +399,7 @@ def test_a_storm_passes_a_declared_change_and_fails_an_undeclared_one() -> None:
         exec(deployment, {**names, "BankV2": Doubling, "storm": partial(short_storm, seeds=range(40))})
 
 
+@local_state
 async def test_a_replay_names_the_command_whose_result_has_changed(reader: Reader) -> None:
     page = ROOT / "docs/guide/library/test-your-state-machine.md"
     replay, shown = blocks(page, "python")[3], blocks(page, "text")[1]
@@ -366,6 +412,7 @@ async def test_a_replay_names_the_command_whose_result_has_changed(reader: Reade
     assert re.sub(r"index \d+", "index 4", f"IncompatibleCode: {raised.value}\n") == shown
 
 
+@executes
 async def test_a_member_for_users_of_pysyncobj_adds_itself_and_hears_of_the_leader(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -381,7 +428,7 @@ async def test_a_member_for_users_of_pysyncobj_adds_itself_and_hears_of_the_lead
 
     heard: list[tuple[bool, str, int]] = []
     _, program, *_, fourth, _ = examples("guide/library/from-pysyncobj")
-    await reader.run(program.partition("with Replica(")[0])
+    reader.define(program.partition("with Replica(")[0])
     patient = partial(oarlock.sync.Replica, request_timeout=PATIENCE, election_timeout=30)
     reader.names.update(Replica=patient, on_state_changed=on_state_changed)
     monkeypatch.setenv("SECRET", SECRET)

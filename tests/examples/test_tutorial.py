@@ -13,6 +13,8 @@ import pytest
 
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, insist
+from tests.setups.replica import in_setup
+from tests.setups.setup import Setup
 from tests.test_docs import ROOT, blocks
 
 pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("fork_programs")]
@@ -36,7 +38,8 @@ def submit_once(replica, *call):
 class Terminals:
     """Runs a page's program in one process per member, on free ports."""
 
-    def __init__(self, directory: Path, ports: PortReservation) -> None:
+    def __init__(self, directory: Path, ports: PortReservation, setup: Setup) -> None:
+        self.setup = setup
         self.directory = directory
         self.addresses = {f"127.0.0.1:{port}": f"{HOST}:{ports.take()}" for port in range(7001, 7005)}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -46,7 +49,7 @@ class Terminals:
 
     def save(self, file: str, program: str) -> None:
         program = SUBMIT_ONCE + program.replace("replica.submit(", "submit_once(replica, ")
-        (self.directory / file).write_text(self.with_free_ports(program))
+        (self.directory / file).write_text(in_setup(self.with_free_ports(program), self.setup))
 
     def start(self, command: str) -> None:
         """Start a command such as `python votes.py a`."""
@@ -88,9 +91,9 @@ class Terminals:
 
 
 @pytest.fixture
-def terminals(tmp_path: Path) -> Iterator[Terminals]:
+def terminals(tmp_path: Path, setup: Setup) -> Iterator[Terminals]:
     with contextlib.closing(PortReservation()) as ports:
-        terminals = Terminals(tmp_path, ports)
+        terminals = Terminals(tmp_path, ports, setup)
         try:
             yield terminals
         finally:
@@ -99,6 +102,7 @@ def terminals(tmp_path: Path) -> Iterator[Terminals]:
 
 
 @pytest.mark.promise
+@pytest.mark.setups
 def test_the_counter_in_the_readme_survives_the_loss_of_a_process(terminals: Terminals) -> None:
     def shows_total(name: str, total: str) -> None:
         assert terminals.type(name, "") == total
@@ -127,6 +131,8 @@ def test_the_counter_in_the_readme_says_that_the_others_are_missing_and_goes_on(
     assert terminals.processes["a"].wait(PATIENCE) == 0
 
 
+@pytest.mark.setups
+@pytest.mark.not_with("shared")  # A shared leader would outlive the process that the reader kills.
 def test_the_votes_survive_the_leader_and_reach_a_fourth_member(terminals: Terminals) -> None:
     [program] = blocks(TUTORIAL, "python")
     create_secret, start_three, start_fourth = blocks(TUTORIAL, "sh")

@@ -21,9 +21,15 @@ from oarlock.library.member import feed
 from oarlock.library.remote.messages import Listen
 from oarlock.machine import Command, MachineAdapter, encode_call, recent_commands
 from tests.library import test_replica, test_shared
-from tests.library.test_replica import SOON, Counter, Ledger, Team
+from tests.library.counters import Ledger
+from tests.library.test_replica import SOON, Counter, Team
 from tests.library.test_shared import Machine
 from tests.polling import PATIENCE, until
+from tests.setups.marks import in_process, plain_only
+from tests.setups.setup import Setup
+
+# A member that stands by reports only gaps.
+pytestmark = [pytest.mark.setups, pytest.mark.not_with("standby")]
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team, port, machine = test_replica.team, test_replica.port, test_shared.machine
@@ -42,9 +48,13 @@ class Order:
 class Shop(oarlock.StateMachine):
     """A state machine that shares objects between its arguments, its state and its results."""
 
+    orders: list[Order]
+    notes: list[list[str]]
+    stock: Dict[str, int]
+
     def __init__(self) -> None:
-        self.orders: list[Order] = []
-        self.notes: list[list[str]] = []
+        self.orders = []
+        self.notes = []
         self.stock = Dict[str, int]()
 
     @oarlock.command
@@ -81,7 +91,7 @@ class OlderShop(oarlock.StateMachine):
 
 
 @pytest.fixture
-async def shop(port: int) -> AsyncIterator[oarlock.Replica[Shop]]:
+async def shop(port: int, setup: Setup) -> AsyncIterator[oarlock.Replica[Shop]]:
     peers = {"a": f"http://127.0.0.1:{port}"}
     async with oarlock.Replica(Shop(), name="a", data_dir=None, initial_cluster=peers) as replica:
         await replica.wait_for_leader(PATIENCE)
@@ -146,6 +156,7 @@ async def test_a_result_that_cannot_be_copied_is_a_gap(shop: oarlock.Replica[Sho
     assert event.name == "stock.set"
 
 
+@in_process
 async def test_a_slow_listener_gets_a_gap_and_continues_in_the_present(
     shop: oarlock.Replica[Shop], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -158,6 +169,7 @@ async def test_a_slow_listener_gets_a_gap_and_continues_in_the_present(
     assert (await take(events))[0].arguments["value"] == 50
 
 
+@in_process
 async def test_a_member_records_only_for_a_while_after_its_last_listener(
     shop: oarlock.Replica[Shop], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -202,6 +214,7 @@ async def test_a_cancelled_wait_loses_nothing_and_a_closed_member_ends_it(
 
 
 @pytest.mark.slow
+@pytest.mark.setups(sqlite=True)
 async def test_a_listener_resumes_on_another_member_even_if_that_is_behind(team: Team) -> None:
     await team.start("a", "b", "c")
     leader, follower = await team.leader(), await team.follower()
@@ -225,31 +238,33 @@ def test_a_snapshot_ends_the_recorded_commands() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.setups(sqlite=True)
 async def test_a_snapshot_from_the_leader_is_a_gap(team: Team) -> None:
-    team.machine = Ledger
+    team.machine = team.with_snapshots
     await team.start("a", "b", "c", snapshots=SOON)
     await team.members.pop("c").close()
     leader = await team.leader()
     events = leader.commands()
     await leader.submit(Counter.add, 1)
     [seen] = await take(events)
-    for _ in range(100):
-        await leader.submit(Counter.add, 1)
-    await until(lambda: all(each.status().first_index > seen.index + 1 for each in team.members.values()))
+    async with asyncio.timeout(PATIENCE):  # The leader keeps the entries of a follower for a while.
+        while any(each.status().first_index <= seen.index + 1 for each in team.members.values()):
+            await leader.submit(Counter.add, 1)
     late = team.members["c"] = team.make("c", snapshots=SOON)
     await late.start()
     events = late.commands(after=seen.index)
     [gap] = await take(events)
     assert isinstance(gap, Gap)
     await late.wait_for_leader()
-    await leader.submit(Counter.add, 1)
-    while getattr((await take(events))[0], "result", None) != 102:
+    total = await leader.submit(Counter.add, 1)
+    while getattr((await take(events))[0], "result", None) != total:
         pass  # The snapshot may have lacked the last few commands.
 
 
 @pytest.mark.slow
+@pytest.mark.setups(sqlite=True)
 async def test_an_index_from_before_a_restore_is_a_gap(team: Team, tmp_path: Path) -> None:
-    team.machine, team.peers = Ledger, {"a": team.peers["a"]}
+    team.machine, team.peers = team.with_snapshots, {"a": team.peers["a"]}
     replica = await team.start("a")
     await replica.submit(Counter.add, 1)
     await replica.backup(tmp_path / "backup")
@@ -325,6 +340,7 @@ async def test_a_thread_can_poll_without_waiting(machine: Machine, shared: bool)
 
 
 @pytest.mark.slow
+@plain_only
 async def test_a_remote_client_cannot_ask_for_the_commands_of_others(team: Team, port: int) -> None:
     team.peers = {"a": team.peers["a"]}
     await team.start("a", serve=(url := f"http://127.0.0.1:{port}"))

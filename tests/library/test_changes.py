@@ -9,8 +9,12 @@ import pytest
 import oarlock
 from oarlock.batteries import Dict, Parts
 from tests.library import test_replica
-from tests.library.test_replica import SOON, Counter, Ledger, Team
+from tests.library.test_replica import SOON, Counter, Team
 from tests.polling import PATIENCE, until
+from tests.setups.marks import local_state
+from tests.setups.setup import Setup
+
+pytestmark = pytest.mark.setups(sqlite=True)
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team
@@ -22,7 +26,7 @@ class Shop(Parts):
         self.prices = Dict[str, int]()
 
 
-async def test_every_member_reports_which_commands_ran(team: Team) -> None:
+async def test_every_member_reports_which_commands_ran(team: Team, setup: Setup) -> None:
     await team.start("a", "b", "c")
     changes = {name: member.changes() for name, member in team.members.items()}
     await team.members["a"].submit(Counter.add, 5)
@@ -30,9 +34,10 @@ async def test_every_member_reports_which_commands_ran(team: Team) -> None:
         async with asyncio.timeout(PATIENCE):
             change = await anext(changes[name])
         assert (change.commands, change.replaced) == ({"add"}, False)
-        assert member.peek(Counter.read) == 5
+        assert (member.peek(Counter.read) if setup.has_local_state else await member.query(Counter.read)) == 5
 
 
+@pytest.mark.not_with("sqlite")
 async def test_a_slow_reader_gets_one_event_for_all_changes(team: Team) -> None:
     shop = Shop()
     peers = {"a": team.peers["a"]}
@@ -61,8 +66,9 @@ async def test_a_slow_reader_gets_one_event_for_all_changes(team: Team) -> None:
         replica.changes()
 
 
+@local_state
 async def test_a_snapshot_that_replaces_the_state_is_reported(team: Team) -> None:
-    team.machine = Ledger
+    team.machine = team.with_snapshots
     alone = {"initial_cluster": {"a": team.peers["a"]}, "snapshots": SOON}
     replica = await team.start("a", **alone)
     changes = replica.changes()

@@ -17,6 +17,9 @@ from oarlock.raft import Configuration, Member
 from tests.library import test_replica, test_shared
 from tests.library.test_replica import Counter, Team
 from tests.polling import PATIENCE, until
+from tests.setups.marks import executes, in_process
+
+pytestmark = pytest.mark.setups(sqlite=True)
 
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team
@@ -84,6 +87,7 @@ async def test_followers_hear_that_the_leader_is_gone_and_that_it_is_back(team: 
 
 
 @pytest.mark.slow
+@in_process
 async def test_a_member_that_is_connected_but_silent_is_unreachable(
     team: Team, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -98,6 +102,7 @@ async def test_a_member_that_is_connected_but_silent_is_unreachable(
 
 
 @pytest.mark.slow
+@executes
 async def test_a_slow_reader_gets_one_event_with_the_latest_state(team: Team) -> None:
     replica = await team.start("a", initial_cluster={"a": team.peers["a"]})
     events = replica.events()
@@ -111,6 +116,7 @@ async def test_a_slow_reader_gets_one_event_with_the_latest_state(team: Team) ->
     assert {member.name: member.voter for member in event.members} == {"a": True, "c": False}
 
 
+@executes
 async def test_a_leader_that_stops_hears_that_it_no_longer_leads(team: Team) -> None:
     replica = await team.start("a", initial_cluster={"a": team.peers["a"]})
     events = replica.events()

@@ -11,6 +11,9 @@ from tests.library import test_replica
 from tests.library.test_replica import Counter, Team
 from tests.polling import PATIENCE, comes_true, until
 
+# A shared member has no `leadership`, and one that stands by hands it on.
+pytestmark = [pytest.mark.setups(sqlite=True), pytest.mark.not_with("shared", "standby")]
+
 _skip_disk_syncs = test_replica._skip_disk_syncs
 team = test_replica.team
 

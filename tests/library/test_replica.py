@@ -19,7 +19,13 @@ from oarlock.library.identity import cluster_id, member_id
 from oarlock.server.processes import PortReservation
 from oarlock.storage import files
 from oarlock.tls.authority import Authority
-from tests.polling import PATIENCE, comes_below, comes_true, until, until_started
+from tests.library.counters import Counter, counter_for
+from tests.polling import PATIENCE, comes_below, comes_true, until
+from tests.setups.marks import executes, in_process, local_state, plain_only
+from tests.setups.replica import until_settled
+from tests.setups.setup import PLAIN, Setup
+
+pytestmark = pytest.mark.setups(sqlite=True)
 
 PEERS = {"a": "http://127.0.0.1:7001", "b": "http://127.0.0.1:7002", "c": "http://127.0.0.1:7003"}
 
@@ -32,22 +38,6 @@ def _skip_disk_syncs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files.RealFiles, "sync_dir", files.UnsyncedFiles.sync_dir)
 
 
-class Counter(oarlock.StateMachine):
-    def __init__(self) -> None:
-        self.value = 0
-
-    @oarlock.command
-    def add(self, amount: int) -> int:
-        if self.value + amount < 0:
-            raise ValueError("the total must not be negative")
-        self.value += amount
-        return self.value
-
-    @oarlock.query
-    def read(self) -> int:
-        return self.value
-
-
 class Other(oarlock.StateMachine):
     @oarlock.command
     def add(self, amount: int) -> int:
@@ -57,12 +47,15 @@ class Other(oarlock.StateMachine):
 class Team:
     """The members of a cluster on this machine, by name."""
 
-    def __init__(self, directory: Path, ports: PortReservation, names: str = "abc") -> None:
+    def __init__(
+        self, directory: Path, ports: PortReservation, names: str = "abc", setup: Setup = PLAIN
+    ) -> None:
         self.directory = directory
         self.ports = ports
         self.peers = {name: f"http://127.0.0.1:{ports.take()}" for name in names}
         self.members: dict[str, oarlock.Replica[Counter]] = {}
-        self.machine: type[Counter] = Counter
+        self.machine = counter_for(setup)
+        self.with_snapshots = counter_for(setup, snapshots=True)
 
     def make(self, name: str, **options: Any) -> oarlock.Replica[Counter]:
         settings = {"data_dir": self.directory / name, "initial_cluster": self.peers, **options}
@@ -74,7 +67,7 @@ class Team:
             self.members[name] = self.make(name, **options)
             await self.members[name].start()
         await self.members[names[-1]].wait_for_leader()
-        await until_started(each for each in self.members.values() if not each.status().failed)
+        await until_settled([each for each in self.members.values() if not each.status().failed])
         return self.members[names[-1]]
 
     async def leader(self) -> oarlock.Replica[Counter]:
@@ -95,9 +88,9 @@ class Team:
 
 
 @pytest.fixture
-async def team(tmp_path: Path) -> AsyncIterator[Team]:
+async def team(tmp_path: Path, setup: Setup) -> AsyncIterator[Team]:
     with contextlib.closing(PortReservation()) as ports:
-        team = Team(tmp_path, ports)
+        team = Team(tmp_path, ports, setup=setup)
         yield team
         await team.stop()
 
@@ -108,11 +101,13 @@ def port() -> Iterator[int]:
         yield ports.take()
 
 
-async def test_a_single_member_keeps_its_state_over_a_restart(tmp_path: Path, port: int) -> None:
+async def test_a_single_member_keeps_its_state_over_a_restart(
+    tmp_path: Path, port: int, setup: Setup
+) -> None:
     peers = {"a": f"http://127.0.0.1:{port}"}
     for total in (5, 10):
         async with oarlock.Replica(
-            Counter(), name="a", data_dir=tmp_path / "a", initial_cluster=peers
+            counter_for(setup)(), name="a", data_dir=tmp_path / "a", initial_cluster=peers
         ) as replica:
             assert await replica.submit(Counter.add, 5) == total
             assert await replica.query(Counter.read) == total
@@ -178,7 +173,7 @@ async def test_a_member_that_was_down_catches_up(team: Team) -> None:
 
 
 @pytest.mark.slow
-async def test_without_a_majority_requests_time_out_and_peek_still_works(team: Team) -> None:
+async def test_without_a_majority_requests_time_out_and_peek_still_works(team: Team, setup: Setup) -> None:
     member = await team.start("a", "b", "c")
     await member.submit(Counter.add, 3)
     for name in [name for name in team.members if name != member.name]:
@@ -194,7 +189,8 @@ async def test_without_a_majority_requests_time_out_and_peek_still_works(team: T
         oarlock.RequestTimeout, match=rf"nothing was done: . at {team.peers['a'][:16]}.*; . at"
     ):
         await member.wait_for_leader(0.2)
-    assert member.peek(Counter.read) == 3
+    if setup.has_local_state:
+        assert member.peek(Counter.read) == 3
 
 
 async def test_a_failed_command_reports_its_exception(team: Team) -> None:
@@ -205,12 +201,14 @@ async def test_a_failed_command_reports_its_exception(team: Team) -> None:
     assert await member.query(Counter.read) == 0
 
 
+@in_process
 async def test_in_memory_members_need_no_directory(team: Team) -> None:
     member = await team.start("a", "b", "c", data_dir=None)
     assert await member.submit(Counter.add, 1) == 1
     assert list(team.directory.iterdir()) == []
 
 
+@local_state
 async def test_a_disk_failure_stops_the_member_and_is_reported(
     team: Team, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -249,6 +247,7 @@ async def test_a_time_limit_for_watching_a_member_does_not_stop_it(team: Team) -
     assert not member.failed.done()
 
 
+@in_process
 async def test_a_replica_can_be_started_only_once(team: Team) -> None:
     team.peers = {"a": team.peers["a"]}
     unstarted = team.make("a")
@@ -281,6 +280,7 @@ async def test_a_replica_that_waits_for_other_members_can_be_closed() -> None:
         await asyncio.wait_for(starting, PATIENCE)
 
 
+@plain_only
 async def test_only_methods_of_the_replicated_class_are_accepted(team: Team) -> None:
     team.peers = {"a": team.peers["a"]}
     member = await team.start("a")
@@ -301,12 +301,14 @@ async def test_only_methods_of_the_replicated_class_are_accepted(team: Team) -> 
     assert member.peek(Counter.read) == 0
 
 
+@plain_only
 async def test_wrong_arguments_of_a_query_are_refused_before_any_message(team: Team) -> None:
     unstarted = team.make("a")
     with pytest.raises(oarlock.UsageError, match="too many positional arguments"):
         await unstarted.query(Counter.read, 1)  # type: ignore[call-arg]
 
 
+@plain_only
 def test_a_state_machine_cannot_be_given_to_two_replicas(team: Team) -> None:
     """Each replica would apply every command to it."""
     counter = Counter()
@@ -345,6 +347,7 @@ async def test_with_certificates_members_connect_and_others_are_refused(
     await until(lambda: "failed: its certificate is not accepted: " in caplog.text)
 
 
+@plain_only
 class TestWrongUse:
     """Each mistake is reported in one line."""
 
@@ -447,16 +450,6 @@ def test_ids_are_derived_only_from_names_and_token() -> None:
 # ---- Membership
 
 
-class Ledger(Counter):
-    """A counter with snapshots, so that its log can be compacted."""
-
-    def snapshot(self) -> int:
-        return self.value
-
-    def restore(self, state: int) -> None:
-        self.value = state
-
-
 SOON = oarlock.SnapshotPolicy(entries=20, ratio=0.0, trailing_entries=5)
 
 
@@ -478,6 +471,7 @@ def names(member: oarlock.Replica[Counter]) -> set[str]:
     return {info.name for info in member.members}
 
 
+@executes
 async def test_a_cluster_grows_from_one_member_to_three(team: Team) -> None:
     team.peers = {"a": team.peers["a"]}
     first = await team.start("a")
@@ -492,6 +486,7 @@ async def test_a_cluster_grows_from_one_member_to_three(team: Team) -> None:
 
 
 @pytest.mark.slow
+@executes
 async def test_a_restarted_member_takes_its_identity_from_its_data_directory(team: Team) -> None:
     team.peers = {"a": team.peers["a"]}
     first = await team.start("a")
@@ -511,8 +506,9 @@ async def test_a_restarted_member_takes_its_identity_from_its_data_directory(tea
 
 
 @pytest.mark.slow
+@executes
 async def test_a_new_member_receives_a_snapshot_if_the_log_was_compacted(team: Team) -> None:
-    team.machine = Ledger
+    team.machine = team.with_snapshots
     team.peers = {"a": team.peers["a"]}
     first = await team.start("a", snapshots=SOON)
     for _ in range(200):
@@ -614,6 +610,7 @@ async def test_invalid_membership_changes_are_refused_with_the_reason(team: Team
 
 
 @pytest.mark.slow
+@plain_only
 async def test_a_member_that_was_not_added_is_refused_with_instructions(team: Team) -> None:
     await team.start("a", "b", "c")
     stranger = team.make(
@@ -626,6 +623,7 @@ async def test_a_member_that_was_not_added_is_refused_with_instructions(team: Te
 # ---- Leadership
 
 
+@executes
 async def test_only_the_leader_can_transfer_leadership(team: Team) -> None:
     await team.start("a", "b", "c")
 
@@ -661,6 +659,7 @@ async def test_a_leader_that_is_closed_hands_over_without_an_election_timeout(te
     await comes_below(1.5, lambda: comes_true(pause))
 
 
+@local_state
 async def test_a_closing_leader_does_not_hand_over_to_a_closed_member(team: Team) -> None:
     """The leader heard from the closed member only a moment ago."""
     await team.start("a", "b", "c", election_timeout=5.0)
@@ -747,6 +746,7 @@ async def test_a_session_repeats_commands_when_the_leader_changes(team: Team) ->
         assert sorted(await asyncio.gather(*pending)) == list(range(1, 51))
 
 
+@in_process
 async def test_a_session_repeats_a_command_whose_answer_was_lost(
     team: Team, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -766,7 +766,7 @@ async def test_a_session_repeats_a_command_whose_answer_was_lost(
         monkeypatch.setattr(frontend, "send", lose)
         assert await session.submit(Counter.add, 5) == 5
         assert not lost
-        assert member.peek(Counter.read) == 5
+        assert await member.query(Counter.read) == 5
 
 
 async def test_a_session_keeps_itself_alive_until_it_is_left(team: Team) -> None:
@@ -863,6 +863,7 @@ async def test_a_member_that_lost_its_data_returns_and_no_acknowledged_command_i
     await comes_true(votes)
 
 
+@local_state
 async def test_every_member_logs_the_name_of_the_new_leader_and_the_reason(
     team: Team, caplog: pytest.LogCaptureFixture
 ) -> None:

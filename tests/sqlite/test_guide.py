@@ -43,12 +43,16 @@ def run_until_exported(directory: Path, number: int) -> None:
 
 
 @pytest.mark.processes
-def test_the_exporter_continues_after_a_kill_and_an_upgrade(tmp_path: Path) -> None:
+@pytest.mark.parametrize("builds", [(None, None), ("old", "new")], ids=["shared", "build+shared"])
+def test_the_exporter_continues_after_a_kill_and_an_upgrade(
+    tmp_path: Path, builds: tuple[str | None, ...]
+) -> None:
     header, _, method = UPGRADE.split("\n", 2)
     upgraded = LEDGER.replace("class Ledger(oarlock.SqliteMachine):", header) + method
     with closing(PortReservation()) as ports:
-        (tmp_path / "program.py").write_text(PROGRAM.replace("7001", str(ports.take())))
-        for number, code in enumerate([LEDGER, upgraded], 1):
+        before, after = PROGRAM.replace("7001", str(ports.take())).split("shared=True")
+        for number, code, build in zip((1, 2), (LEDGER, upgraded), builds, strict=True):
+            (tmp_path / "program.py").write_text(f"{before}build={build!r}, shared=True{after}")
             (tmp_path / "ledger.py").write_text(code)
             run_until_exported(tmp_path, number)
     assert [each.read_text() for each in tmp_path.glob("transfers/*")] == ["ann paid bob 30\n"] * 2

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import subprocess
 import sys
@@ -16,8 +17,11 @@ import oarlock
 from oarlock.batteries import Dict, Parts
 from oarlock.server.processes import PortReservation
 from oarlock.sync import Replica, Session
+from tests.library.counters import counter_for
 from tests.library.test_replica import Counter
 from tests.polling import PATIENCE
+from tests.setups.replica import until_settled
+from tests.setups.setup import Setup
 
 
 class Shop(Parts):
@@ -45,16 +49,24 @@ def test_every_member_has_a_synchronous_form_with_the_same_arguments(ours: type,
 
 
 @pytest.mark.slow
-def test_threads_use_three_members_in_one_process(peers: dict[str, str]) -> None:
+@pytest.mark.setups(sqlite=True)
+def test_threads_use_three_members_in_one_process(peers: dict[str, str], setup: Setup) -> None:
     with ExitStack() as stack:
         # Started at the same time: a founding member waits for the others.
         members = [
-            Replica(Counter(), name=name, data_dir=None, initial_cluster=peers, request_timeout=PATIENCE)
+            Replica(
+                counter_for(setup)(),
+                name=name,
+                data_dir=None,
+                initial_cluster=peers,
+                request_timeout=PATIENCE,
+            )
             for name in peers
         ]
         with ThreadPoolExecutor(32) as threads:
             for member in threads.map(Replica.__enter__, members):
                 stack.callback(member.close)
+            threads.submit(asyncio.run, until_settled(each._replica for each in members)).result()
             results = threads.map(lambda number: members[number % 3].submit(Counter.add, 1), range(96))
             assert sorted(results) == list(range(1, 97))
         assert [member.query(Counter.read) for member in members] == [96] * 3

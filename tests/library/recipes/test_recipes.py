@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
 import threading
 import time
 from contextlib import nullcontext, suppress
@@ -22,23 +20,29 @@ from oarlock.machine import at
 from oarlock.machine.built_in import lock_table
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.server.processes import HOST
+from tests.library.counters import SqliteCounter
 from tests.library.remote.office import Members, Office
 from tests.polling import PATIENCE, eventually, insist
-from tests.shared_member import has_ended, member_in
+from tests.setups.marks import in_process, local_state, plain_only
+from tests.setups.setup import Setup
+
+pytestmark = pytest.mark.setups
 
 LONG = 3600.0
 """A TTL that never needs a renewal in a test."""
 
 
 @pytest.fixture(params=["replica", "remote"])
-async def handle(request: pytest.FixtureRequest, members: Members) -> Any:
-    replica = await members.start()
-    return replica if request.param == "replica" else members.connect()
+async def handle(request: pytest.FixtureRequest, members: Members, setup: Setup) -> Any:
+    kind = SqliteCounter if setup.sqlite else Office
+    replica = await members.start(kind=kind)
+    return replica if request.param == "replica" else members.connect(kind=kind)
 
 
 @pytest.mark.parametrize("battery", [False, True], ids=["built-in", "battery"])
+@in_process
 async def test_waiters_get_a_lock_in_order_with_one_entry_per_handover(
-    handle: Any, members: Members, battery: bool
+    handle: Any, members: Members, battery: bool, setup: Setup
 ) -> None:
     locks, member = handle.part(handle.machine.locks) if battery else handle, members.running["a"]
     order = []
@@ -62,13 +66,16 @@ async def test_waiters_get_a_lock_in_order_with_one_entry_per_handover(
         before = member._adapter.applied_index
     await asyncio.gather(*tasks)
     assert order == [(number, first.token + 1 + place) for place, number in enumerate((0, 2, 3, 4))]
-    assert len(member._adapter.fingerprints.names(before + 1, before + 99)) == 1  # only releases
+    if not setup.standby:
+        assert len(member._adapter.fingerprints.names(before + 1, before + 99)) == 1  # only releases
     with pytest.raises(oarlock.LockLost, match="released"):
         first.check()
     with pytest.raises(oarlock.UsageError, match="used before"):
         await first.__aenter__()
 
 
+@in_process
+@pytest.mark.setups(sqlite=True)
 async def test_a_semaphore_admits_as_many_as_it_has_permits(handle: Any, members: Members) -> None:
     inside, leave = [], asyncio.Event()
 
@@ -87,6 +94,7 @@ async def test_a_semaphore_admits_as_many_as_it_has_permits(handle: Any, members
     assert sorted(inside) == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.setups(sqlite=True)
 async def test_a_job_that_loses_its_lock_is_cancelled_and_restarted(handle: Any) -> None:
     table, tokens = handle._built_in_locks(), []
 
@@ -136,6 +144,7 @@ async def test_expired_entries_are_gone_for_queries_and_watches(handle: Any) -> 
                 break
 
 
+@in_process
 async def test_a_watch_yields_each_different_result(handle: Any, members: Members) -> None:
     settings, hits = handle.part(handle.machine.settings), handle.part(handle.machine.hits)
     key, total = settings.watch(Dict.get, "a"), handle.watch(Office.total)
@@ -164,6 +173,7 @@ async def test_a_watch_yields_each_different_result(handle: Any, members: Member
         await waiting
 
 
+@local_state
 async def test_a_command_only_reevaluates_the_watches_of_its_key(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -184,6 +194,7 @@ async def test_a_command_only_reevaluates_the_watches_of_its_key(
 
 
 @pytest.mark.slow
+@local_state
 async def test_the_leader_does_not_delay_commits_for_a_follower_with_waiters(members: Members) -> None:
     await members.start("abc")
     watches = [each.watch(Office.total) for each in members.running.values()]
@@ -200,6 +211,7 @@ async def test_the_leader_does_not_delay_commits_for_a_follower_with_waiters(mem
     assert await asyncio.gather(*tasks) == [1, 1, 1]
 
 
+@local_state
 async def test_an_item_wakes_one_of_many_workers(handle: Any, members: Members, monkeypatch: Any) -> None:
     monkeypatch.setattr(waits, "_RATION_SECONDS", PATIENCE)
     jobs, adapter = handle.part(handle.machine.jobs), members.running["a"]._adapter
@@ -240,6 +252,7 @@ async def test_a_bad_item_is_retried_behind_the_others_and_becomes_a_dead_letter
             await jobs.submit(Queue.clear)
 
 
+@plain_only
 async def test_wrong_arguments_of_recipes_name_the_mistake(members: Members) -> None:
     replica = await members.start()
     for call, message in (
@@ -255,7 +268,8 @@ async def test_wrong_arguments_of_recipes_name_the_mistake(members: Members) -> 
 
 
 @pytest.mark.slow
-async def test_locks_and_ttls_survive_a_restart(members: Members) -> None:
+@local_state
+async def test_locks_and_ttls_survive_a_restart(members: Members, setup: Setup) -> None:
     replica = await members.start()
     changes = replica.changes()
     await replica._built_in_locks().submit(LockTable.acquire, "door", "ann", LONG, False, 1)
@@ -265,7 +279,8 @@ async def test_locks_and_ttls_survive_a_restart(members: Members) -> None:
     await members.stop("a")
     replica = await members.start()
     assert replica._adapter.replaced_at
-    assert replica._adapter.extensions.encode() == stored
+    if not setup.build:  # A stop begins another tenure.
+        assert replica._adapter.extensions.encode() == stored
     with pytest.raises(oarlock.RequestTimeout):
         await replica.lock("door", timeout=0).__aenter__()
 
@@ -311,7 +326,7 @@ def use_without_asyncio(handle: Any) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["replica", "shared", "remote"])
+@pytest.mark.parametrize("kind", ["replica", "remote"])
 async def test_the_recipes_work_without_asyncio(members: Members, kind: str) -> None:
     directory = members.directory / "own"
     if kind == "remote":
@@ -319,19 +334,14 @@ async def test_the_recipes_work_without_asyncio(members: Members, kind: str) -> 
         handle: Any = sync.connect(Office, members.urls["a"], request_timeout=PATIENCE)
     else:
         peers = {"a": f"http://{HOST}:{members.ports.take()}"}
-        options: dict[str, Any] = {"shared": kind == "shared", "request_timeout": PATIENCE}
-        handle = sync.Replica(Office(), name="a", data_dir=directory, initial_cluster=peers, **options)
+        options: dict[str, Any] = {"initial_cluster": peers, "request_timeout": PATIENCE}
+        handle = sync.Replica(Office(), name="a", data_dir=directory, **options)
 
     def use() -> None:
         with handle:
             use_without_asyncio(handle)
 
-    try:
-        await asyncio.to_thread(use)
-    finally:
-        if kind == "shared" and (process := member_in(directory)):
-            os.kill(process, signal.SIGTERM)
-            await eventually(partial(has_ended, directory))
+    await asyncio.to_thread(use)
 
 
 async def test_cancelling_a_worker_does_not_use_up_an_attempt(members: Members) -> None:
@@ -398,7 +408,7 @@ async def test_a_stale_grant_does_not_use_up_an_attempt(members: Members, error:
     entering = asyncio.create_task(stale.__aenter__())
     with pytest.raises(error):
         await entering
-    # A worker waits at most one TTL for its refund, which may thus be uncommitted here.
+    # A worker waits only a second for its refund, which may thus be uncommitted here.
     async with jobs.take(attempts=1, timeout=PATIENCE) as job:
         assert job.attempt == 1
 
@@ -491,6 +501,7 @@ async def test_fail_fast_does_not_wait_during_an_outage_and_recovers(handle: Any
 
 
 @pytest.mark.parametrize("limit", [(service, "WAITS_MAX"), (waits, "WAITERS_MAX")], ids=["client", "member"])
+@in_process
 async def test_a_watch_beyond_a_limit_raises(members: Members, monkeypatch: Any, limit: Any) -> None:
     await members.start()
     watch = members.connect().watch(Office.total)
@@ -500,6 +511,7 @@ async def test_a_watch_beyond_a_limit_raises(members: Members, monkeypatch: Any,
         await asyncio.wait_for(anext(watch), PATIENCE)
 
 
+@in_process
 async def test_a_lock_is_lost_after_a_suspend_and_is_not_renewed(members: Members, monkeypatch: Any) -> None:
     replica, real = await members.start(), time.clock_gettime
     monkeypatch.setattr(clock, "_suspended", 0.0, raising=False)
@@ -546,6 +558,7 @@ class Latest(Dict[str, int]):
 
 
 @pytest.mark.parametrize(("kind", "keyed"), [(Named, True), (Latest, False)])
+@local_state
 async def test_a_subclass_keeps_its_topics_unless_it_overrides_a_method(
     members: Members, kind: Any, keyed: bool
 ) -> None:

@@ -18,6 +18,9 @@ from oarlock.batteries import Queue
 from oarlock.library.member import abandoned_jobs
 from oarlock.library.recipes.verdicts import label_of
 from tests.polling import PATIENCE
+from tests.setups.marks import local_state, plain_only
+
+pytestmark = pytest.mark.setups
 
 LONG = 3600.0
 Old, New = enum.Enum("Old", "OAR"), enum.Enum("New", "OAR SAIL")
@@ -55,6 +58,7 @@ async def test_all_attempts_and_the_death_of_a_job_are_logged_under_one_id(membe
     assert failed == 3 * dead
 
 
+@local_state
 async def test_the_jobs_that_a_queue_buries_by_itself_are_logged_within_a_limit(members, caplog, monkeypatch):
     monkeypatch.setattr(abandoned_jobs, "LINES_MAX", 2)
     replica = await members.start(kind=Queue[str])
@@ -166,6 +170,7 @@ async def start_worker(members, way):
         ("raise", 1, False),
     ],
 )
+@plain_only
 async def test_sigterm_costs_no_attempt(members, way, code, finishes):
     replica = await members.start(kind=Queue[str])
     for item in "xy":
@@ -177,6 +182,7 @@ async def test_sigterm_costs_no_attempt(members, way, code, finishes):
 
 
 @pytest.mark.processes
+@plain_only
 async def test_sigterm_ends_an_idle_worker(members):
     await members.start(kind=Queue[str])
     worker = await start_worker(members, "default")

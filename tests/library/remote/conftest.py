@@ -11,10 +11,11 @@ import pytest
 from oarlock.server.processes import PortReservation
 from oarlock.storage import files
 from tests.library.remote.office import Members
+from tests.setups.setup import Setup
 
 
 @pytest.fixture
-async def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Members]:
+async def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, setup: Setup) -> AsyncIterator[Members]:
     for name in ("write_through", "fdatasync"):  # the disk may be busy for longer than an election timeout
         monkeypatch.setattr(files.RealFile, name, getattr(files.UnsyncedFile, name))
     monkeypatch.setattr(files.RealFiles, "sync_dir", files.UnsyncedFiles.sync_dir)

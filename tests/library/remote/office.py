@@ -9,7 +9,8 @@ from typing import Any
 import oarlock
 from oarlock.batteries import Counter, Dict, Locks, Parts, PriorityQueue, Queue
 from oarlock.server.processes import HOST, PortReservation
-from tests.polling import PATIENCE, until, until_started
+from tests.polling import PATIENCE, until
+from tests.setups.replica import until_settled
 
 
 class Overdrawn(Exception):
@@ -60,7 +61,9 @@ class Members:
         last = self.running[names[-1]]
         await last.wait_for_leader()
         cluster_id = last.status().cluster_id  # a recovered member has left the cluster of the others
-        await until_started(each for each in self.running.values() if each.status().cluster_id == cluster_id)
+        await until_settled(
+            [each for each in self.running.values() if each.status().cluster_id == cluster_id]
+        )
         return last
 
     async def stop(self, name: str) -> None:
@@ -72,7 +75,10 @@ class Members:
         return self._clients[-1]
 
     def waiters(self) -> int:
-        return sum(len(each._access.frontend.waits) for each in self.running.values())
+        serving = [
+            each for one in self.running.values() for each in getattr(one, "companions", None) or [one]
+        ]
+        return sum(len(each._access.frontend.waits) for each in serving)
 
     async def until_waiting(self, count: int) -> None:
         await until(lambda: self.waiters() == count)

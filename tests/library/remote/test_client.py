@@ -23,6 +23,10 @@ from oarlock.tls.authority import Authority
 from oarlock.transport import parse_peer_url
 from tests.library.remote.office import Members, Office, Overdrawn
 from tests.polling import eventually
+from tests.setups.marks import executes, in_process, local_state, plain_only
+from tests.setups.setup import Setup
+
+pytestmark = pytest.mark.setups
 
 TOKEN, ADMIN_TOKEN = "t" * 32, "a" * 32
 
@@ -33,7 +37,7 @@ def write(path: Path, text: str) -> Path:
 
 
 @pytest.mark.slow
-async def test_a_client_has_the_calls_of_a_replica(members: Members) -> None:
+async def test_a_client_has_the_calls_of_a_replica(members: Members, setup: Setup) -> None:
     replica = await members.start()
     async with members.connect() as client:
         hits, changes = client.part(client.machine.hits), client.changes()
@@ -48,7 +52,8 @@ async def test_a_client_has_the_calls_of_a_replica(members: Members) -> None:
         assert isinstance(failed.value.__cause__, Overdrawn)
         with pytest.raises(oarlock.UsageError, match="in the member's process"):
             len(client.machine.hits)
-    assert len(replica._adapter._sessions) == 0
+    if setup.has_local_state:
+        assert len(replica._adapter._sessions) == 0
     with pytest.raises(oarlock.Stopped):
         await client.query(Office.total)
 
@@ -106,6 +111,8 @@ class Before(oarlock.StateMachine):
 
 
 class After(oarlock.StateMachine, version=2):
+    unused: int = 0  # A build needs a class with snapshots.
+
     class Item(msgspec.Struct):
         name: str
         count: int = 1
@@ -123,6 +130,7 @@ async def test_an_older_client_works_with_a_newer_class(members: Members) -> Non
         await client.query(Before.removed)
 
 
+@executes
 async def test_a_client_does_not_follow_an_endpoint_into_another_cluster(members: Members) -> None:
     await members.start()
     client = await members.connect()
@@ -134,6 +142,7 @@ async def test_a_client_does_not_follow_an_endpoint_into_another_cluster(members
 
 
 @pytest.mark.slow
+@executes
 async def test_with_a_token_file_only_its_tokens_are_accepted(members: Members, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     tokens, admin = write(tmp_path / "tokens", f"\ufeff{TOKEN}\r\n"), write(tmp_path / "admin", ADMIN_TOKEN)
@@ -224,6 +233,7 @@ def test_a_remote_client_only_rebuilds_exceptions_that_it_expects() -> None:
         assert type(Failure.of(error).exception(find)) is oarlock.CommandFailed
 
 
+@executes
 async def test_requests_that_would_bypass_the_log_or_stop_the_members_are_rejected(members: Members) -> None:
     replica = await members.start(kind=Dict[str, Any])
     link = (await members.connect(kind=Dict[str, Any]))._access
@@ -240,6 +250,7 @@ async def test_requests_that_would_bypass_the_log_or_stop_the_members_are_reject
 
 
 @pytest.mark.slow
+@in_process
 async def test_connections_sessions_waits_and_versions_are_bounded(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -304,6 +315,7 @@ async def test_the_command_line_calls_methods_with_json(members: Members, capsys
 
 
 @pytest.mark.slow
+@local_state
 async def test_a_client_does_not_use_its_session_in_a_cluster_that_was_bootstrapped_again(
     members: Members,
 ) -> None:
@@ -326,6 +338,7 @@ async def test_a_client_does_not_use_its_session_in_a_cluster_that_was_bootstrap
 
 
 @pytest.mark.slow
+@plain_only
 async def test_a_comment_in_a_token_file_is_not_a_token(
     members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -348,6 +361,7 @@ async def test_a_comment_in_a_token_file_is_not_a_token(
         members.connect(token_file=write(tmp_path / "none", f"#{TOKEN}"))
 
 
+@plain_only
 async def test_a_client_keeps_its_token_while_the_file_is_being_replaced(
     members: Members, tmp_path: Path
 ) -> None:

@@ -8,6 +8,9 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Parts
+from tests.setups.marks import in_process
+
+pytestmark = pytest.mark.setups
 
 
 class Branch(Parts):
@@ -21,6 +24,7 @@ class Shop(Parts):
 
 
 @pytest.mark.parametrize("remote", [False, True])
+@in_process
 async def test_a_part_of_a_part_is_not_its_namesake(members, remote):
     replica = await members.start(kind=Shop)
     handle = members.connect(kind=Shop) if remote else replica

@@ -16,8 +16,9 @@ from oarlock.machine.built_in.extensions import Extensions
 from oarlock.server.processes import HOST
 from tests.library.remote.office import Office
 from tests.polling import PATIENCE, eventually
+from tests.setups.marks import local_state
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.setups, local_state]
 
 LONG = 3600.0
 
