@@ -693,6 +693,7 @@ async def test_lease_reads_are_answered(team: Team) -> None:
 # ---- Stale reads and sessions
 
 
+@local_state
 async def test_a_stale_query_needs_no_majority_soon_after_a_confirmed_query(team: Team) -> None:
     member = await team.start("a", "b", "c")
     await member.submit(Counter.add, 3)
