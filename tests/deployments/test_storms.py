@@ -12,6 +12,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Parts, Queue
+from oarlock.library.consistency.build_gate import BuildGate
 from oarlock.machine.snapshots import reader
 from oarlock.runtime.rollout import Rollout
 from oarlock.sim import StormFailed, storm
@@ -120,6 +121,105 @@ def test_with_builds_a_faulty_new_class_is_found(new: Any, check: Any, message: 
             seconds=2.0,
             faults=[],
         )
+
+
+class Euros(oarlock.StateMachine):
+    total: int
+    payments: int
+
+    def __init__(self) -> None:
+        self.total = self.payments = 0
+
+    @oarlock.command
+    def pay(self) -> None:
+        self.total += 1
+        self.payments += 1
+
+
+class Cents(Euros, version=2):
+    @oarlock.upgrade(to=2)
+    def to_cents(self) -> None:
+        self.total *= 100
+
+    @oarlock.command
+    def pay(self) -> None:
+        self.total += 100
+        self.payments += 1
+
+    def is_right(self) -> bool:
+        return self.total == 100 * self.payments
+
+
+class EmptyOnly(Euros, version=2):
+    @oarlock.upgrade(to=2)
+    def close_the_books(self) -> None:
+        if self.total:
+            raise ValueError("the till is not empty")
+
+
+class Picky(banks.Bank):
+    def restore(self, money: dict[str, int]) -> None:
+        if money:
+            raise ValueError("an account has no owner")
+        super().restore(money)
+
+
+class Sales(oarlock.SqliteMachine):
+    schema = "create table sales (euros integer)"
+
+    @oarlock.command
+    def pay(self) -> None:
+        self.db.execute("insert into sales (euros) values (1)")
+
+
+class NewColumn(Sales, version=2):
+    @oarlock.upgrade(to=2)
+    def add_cents(self) -> None:
+        self.db.execute("alter table sales add column cents integer")
+        self.db.execute("update sales set cents = 100 * euros")
+
+    @oarlock.command
+    def pay(self) -> None:
+        self.db.execute("insert into sales (euros, cents) values (1, 100)")
+
+    def is_right(self) -> bool:
+        return self.db.execute("select distinct cents from sales").fetchall() == [(100,)]
+
+
+class UniqueIndex(Sales, version=2):
+    @oarlock.upgrade(to=2)
+    def add_index(self) -> None:
+        self.db.execute("create unique index by_euros on sales (euros)")
+
+
+def deploy(new: Any, **options: Any) -> None:
+    storm(new.__base__, upgrade_to=new, builds=True, members=3, seconds=1.5, **options)
+
+
+@pytest.mark.parametrize("new", [Cents, NewColumn])
+def test_with_builds_a_migration_needs_no_branch(new: Any) -> None:
+    deploy(new, check=new.is_right, seeds=[1])
+
+
+def test_with_builds_a_command_before_its_upgrade_is_found() -> None:
+    mutation = Mutation(
+        "no_call_waits", "", vars(BuildGate)["is_unmigrated"].fget, "not self.is_manual", "False"
+    )
+    with broken(mutation), pytest.raises(StormFailed, match="before its upgrades"):
+        deploy(Cents, seeds=[1], faults=[])
+
+
+@pytest.mark.parametrize(
+    ("new", "message"),
+    [
+        (EmptyOnly, "cannot migrate.*close_the_books.*ValueError: the till is not empty"),
+        (UniqueIndex, "cannot migrate.*add_index.*IntegrityError: UNIQUE"),
+        (Picky, "cannot continue.*an account has no owner"),
+    ],
+)
+def test_with_builds_the_exception_that_would_stall_a_deployment_is_shown(new: Any, message: str) -> None:
+    with pytest.raises(StormFailed, match=f"(?s){message}"):
+        deploy(new, seeds=range(5), faults=[])
 
 
 def test_builds_need_a_second_class() -> None:

@@ -320,7 +320,9 @@ def _with_newcomers(plan: Plan, rng: random.Random) -> Plan:
 def _draw_builds(seed: int) -> Plan:
     """Draw the usual faults, for a small and short run. The workload adds the deployments."""
     plan = _draw_plan(seed, "builds")
-    members, seconds = min(plan.parameters.members, 5), min(plan.parameters.safety_seconds, 8.0)
+    # The members' reports to each other make a run with five of them cost twice as much.
+    members = min(plan.parameters.members, random.Random(f"{seed}/plan/builds").choice((3, 3, 5)))
+    seconds = min(plan.parameters.safety_seconds, 8.0)
     parameters = msgspec.structs.replace(
         plan.parameters, members=members, safety_seconds=seconds, think_seconds=0.1
     )

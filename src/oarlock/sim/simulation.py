@@ -127,6 +127,8 @@ class Report(msgspec.Struct, frozen=True):
     """The divergences of the plan that the consistency check has found and repaired."""
     fleet: dict[str, int] = {}
     """How many foundings, moves, evictions and passed votes a fleet has had."""
+    builds: dict[str, int] = {}
+    """How many upgrades have succeeded and failed, states were refused, and deployments have stalled."""
 
     @property
     def passed(self) -> bool:
@@ -458,6 +460,7 @@ class Simulation:
             page=self._judgement.page,
             repairs=tuple(self._repairs),
             fleet=self._fleet_counts(),
+            builds=dict(getattr(self._workload, "build_counts", {})),
         )
 
     def _fleet_counts(self) -> dict[str, int]:

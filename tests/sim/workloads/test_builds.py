@@ -2,21 +2,43 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
+from msgspec.structs import replace
 
 from oarlock.library.consistency import build_rules
-from oarlock.machine.built_in.tenure import Tenure
+from oarlock.library.member.builds.rehearsal import Rehearsal
+from oarlock.machine.built_in.tenure import Build, Tenure
 from oarlock.raft import snapshots
-from oarlock.sim.plan import Parameters, Plan, draw
-from oarlock.sim.simulation import Simulation
+from oarlock.sim.campaigns.pool import CampaignStats
+from oarlock.sim.campaigns.worker import Outcome
+from oarlock.sim.plan import LinkQuality, Parameters, Plan, draw
+from oarlock.sim.simulation import Report, Simulation
 from oarlock.sim.workloads.builds.workload import BuildsWorkload
 from tests.raft.mutation import Mutation, broken
 from tests.revealing_seeds import FindSeed
 from tests.sim.planting import quiet
 
 SMALL = Parameters(
-    workload="builds", members=3, clients=3, think_seconds=0.03, safety_seconds=4.0, trailing_entries=0
+    workload="builds",
+    members=3,
+    clients=2,
+    think_seconds=0.08,
+    safety_seconds=3.0,
+    trailing_entries=0,
+    snapshot_entries=20,
+    link=LinkQuality(latency=0.005, jitter=0.005),
 )
+"""The links are slow, so that calls fall between the steps of a switch."""
+
+
+def deploy(build: str, seed: int) -> Report:
+    """Go back and forth between the first build and another."""
+    workload = BuildsWorkload()
+    workload.deployer.builds = ["first", build]
+    with quiet():
+        return Simulation(Plan(seed=seed, parameters=SMALL), workload=workload).run()
 
 
 def test_one_seed_in_sixteen_deploys_builds_to_up_to_five_members() -> None:
@@ -26,46 +48,87 @@ def test_one_seed_in_sixteen_deploys_builds_to_up_to_five_members() -> None:
 
 
 @pytest.mark.slow
-def test_a_run_switches_builds_and_is_reproducible() -> None:
-    plan, workload = Plan(seed=1, parameters=SMALL), BuildsWorkload()
-    with quiet():
-        report, again = Simulation(plan, workload=workload).run(), Simulation(plan).run()
-    assert report.failure is None
-    assert report == again
-    assert len({*workload.executed_by.values()}) > 1
+def test_a_run_switches_builds_and_is_reproducible(find_seed: FindSeed) -> None:
+    reports: dict[int, Report] = {}
+
+    def has_everything(seed: int) -> bool:
+        reports[seed] = deploy("cents", seed)
+        assert reports[seed].failure is None
+        return {"succeeded upgrades", "failed upgrades", "stalled deployments"} <= reports[seed].builds.keys()
+
+    seed, tally = find_seed(range(60), has_everything), CampaignStats()
+    assert deploy("cents", seed) == reports[seed]
+    for _ in range(2):
+        tally.add(Outcome(plan=reports[seed].plan, report=reports[seed]))
+    assert tally.builds["succeeded upgrades"] == 2
 
 
 @pytest.mark.slow
 def test_a_member_that_lags_in_a_new_cluster_also_waits_for_the_first_build() -> None:
     """With this seed, the member would get a snapshot before any build is logged."""
+    plan = draw(9113493)
     with quiet():
-        assert Simulation(draw(9113493)).run().failure is None
+        assert Simulation(replace(plan, parameters=replace(plan.parameters, members=5))).run().failure is None
+
+
+PLANTED = [
+    (
+        Mutation("every_build_executes", "", Tenure.allows, "return ", "return True or "),
+        "second",
+        "two builds",
+    ),
+    (
+        Mutation("nobody_stands_by", "", build_rules.may_apply, "return ", "return True or "),
+        "second",
+        "only the build",
+    ),
+    (Mutation("nothing_is_void", "", Tenure.voids, "return ", "return False and "), "second", "executed"),
+    (
+        Mutation("no_snapshot_at_the_switch", "", build_rules.custody_in, "due = index if", "due = 0 if"),
+        "second",
+        "after everything was healed",
+    ),
+    (
+        Mutation("standby_trims_its_log", "", snapshots.trim, "not raft.snapshots.may_write()", "False"),
+        "second",
+        "can write no snapshot",
+    ),
+    (
+        Mutation("unmigrated_state_serves", "", build_rules.may_serve, " and not is_unmigrated", ""),
+        "cents",
+        "before its upgrades",
+    ),
+    (
+        Mutation("no_rehearsal", "", Rehearsal.run, "not adapter.upgrades_up_to(", "True or ("),
+        "fragile",
+        "fragile has come into force",
+    ),
+    (
+        Mutation(
+            "rehearsal_not_undone",
+            "",
+            Rehearsal._upgrade_and_rewind,
+            "with self._gate.rewinding():",
+            "if False:",
+        ),
+        "cents",
+        "two effects|does not continue",
+    ),
+    (
+        Mutation("sources_ignored", "", Build.matches, "self.sources == sources", "True"),
+        "first/edited",
+        "two builds",
+    ),
+    (
+        Mutation("failure_ignored", "", build_rules.unfit, "each.failure or ", ""),
+        "second",
+        "has not stalled|after everything was healed",
+    ),
+]
 
 
 @pytest.mark.mutations
-@pytest.mark.parametrize(
-    ("mutation", "symptom"),
-    [
-        (Mutation("every_build_executes", "", Tenure.allows, "return ", "return True or "), "two builds"),
-        (
-            Mutation("nobody_stands_by", "", build_rules.may_apply, "return ", "return True or "),
-            "only the build",
-        ),
-        (Mutation("nothing_is_void", "", Tenure.voids, "return ", "return False and "), "executed"),
-        (
-            Mutation("no_snapshot_at_the_switch", "", build_rules.custody_in, "due = index if", "due = 0 if"),
-            "after everything was healed",
-        ),
-        (
-            Mutation("standby_trims_its_log", "", snapshots.trim, "not raft.snapshots.may_write()", "False"),
-            "can write no snapshot",
-        ),
-    ],
-    ids=lambda each: getattr(each, "name", ""),
-)
-def test_a_planted_bug_is_caught(mutation: Mutation, symptom: str, find_seed: FindSeed) -> None:
-    def reveals(seed: int) -> bool:
-        return symptom in (Simulation(Plan(seed=seed, parameters=SMALL)).run().failure or "")
-
-    with broken(mutation), quiet():
-        find_seed(range(30), reveals)
+@pytest.mark.parametrize(("mutation", "build", "symptom"), PLANTED, ids=[each[0].name for each in PLANTED])
+def test_a_planted_bug_is_caught(mutation: Mutation, build: str, symptom: str, find_seed: FindSeed) -> None:
+    with broken(mutation):
+        find_seed(range(60), lambda seed: bool(re.search(symptom, deploy(build, seed).failure or "")))

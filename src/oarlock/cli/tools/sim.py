@@ -207,6 +207,7 @@ class _SimulationBatch:
             ("accidents", tally.accidents),
             ("repairs", tally.repairs),
             ("fleets", tally.fleet),
+            ("builds", tally.builds),
         ):
             if counts := ", ".join(f"{kind} {number:,}" for kind, number in sorted(kinds.items())):
                 click.echo(f"{title}: {counts}")

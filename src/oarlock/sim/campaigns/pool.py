@@ -188,6 +188,8 @@ class CampaignStats(msgspec.Struct):
     """Number of repairs while remote clients held locks, for each kind of divergence."""
     fleet: dict[str, int] = {}
     """The sums of `Report.fleet`."""
+    builds: dict[str, int] = {}
+    """The sums of `Report.builds`."""
 
     @property
     def done(self) -> int:
@@ -207,6 +209,8 @@ class CampaignStats(msgspec.Struct):
                 self.repairs[repaired] = self.repairs.get(repaired, 0) + 1
             for what, number in outcome.report.fleet.items():
                 self.fleet[what] = self.fleet.get(what, 0) + number
+            for what, number in outcome.report.builds.items():
+                self.builds[what] = self.builds.get(what, 0) + number
             if outcome.report.phase == "accident":
                 plan = outcome.plan
                 for kind in [plan.accident] if plan.accident else dict.fromkeys(plan.procedures):

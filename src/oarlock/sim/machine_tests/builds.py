@@ -1,7 +1,7 @@
 """Simulates the deployment of a user's new class with ``Replica(build=…)``.
 
 The two classes may give a command different effects. But the new one has to continue from the old one's
-snapshot, and each has to understand the calls that members with the other class forward.
+snapshot and to migrate it, and each has to understand the calls that members with the other class forward.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.declare import kind_of
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
-from oarlock.sim.engine.member import SimMember
 from oarlock.sim.machine_tests.canonical_form import canonical, outcome, show
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.operations import Method, Operations
@@ -44,7 +43,6 @@ class BuildUpgradeWorkload(BuildMembers):
     ) -> None:
         super().__init__({_OLD: old, _NEW: new}, only_forward=True)
         self._operations, self._check = operations, check
-        self._members: dict[str, SimMember] = {}
         self.ledger = ExecutionHistory(name)
         self.found: Finding | UsageError | None = None
 
@@ -56,19 +54,19 @@ class BuildUpgradeWorkload(BuildMembers):
 
     # ---- Server side
 
-    def member_started(self, member: SimMember) -> None:
-        member.expected = (IncompatibleCode,)  # `refused` judges these.
-        self._members[member.name] = member
-        super().member_started(member)
-
-    def refused(self, process: BuildMember, error: IncompatibleCode) -> None:
+    def refused(self, process: BuildMember, why: str) -> None:
+        # After the switch, a member that is still to be deployed may be sent a new snapshot, and stands by.
         if process.build == _NEW:
-            self._report(
-                Finding(f"{self.ledger.machine} cannot continue from the old class's state", [str(error)])
-            )
-        elif (member := self._members.get(process.host)) is not None:
-            # After the switch, a member that is still to be deployed may be sent a new snapshot.
-            member.world.soon(lambda: self.deployer.deploy(member, _NEW, kill=True))
+            self._report(Finding(f"{self.ledger.machine} cannot continue from the old class's state", [why]))
+
+    def upgrade_failed(self, error: IncompatibleCode) -> None:
+        advice = "The deployment would stall, and the old class would go on serving."
+        self._report(
+            Finding(f"{self.ledger.machine} cannot migrate the old class's state", [str(error)], advice)
+        )
+
+    def halted(self, process: BuildMember, error: IncompatibleCode) -> None:
+        self._report(Finding(f"{process.host} halts with the {process.build} class", [str(error)]))
 
     def check(self, process: BuildMember, command: Command) -> None:
         adapter = process.adapter

@@ -22,7 +22,7 @@ import msgspec
 
 from oarlock.machine import Command
 from oarlock.sim.checks.history import LoggedOperation, find_reversed
-from oarlock.sim.machine_tests.canonical_form import Canonical, digest, outcome, show
+from oarlock.sim.machine_tests.canonical_form import Canonical, differences, digest, outcome, show
 from oarlock.sim.machine_tests.execution_history import ExecutedCommand, ExecutionHistory, Finding
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest
 
@@ -142,13 +142,16 @@ def _unexplained(
     def name(place: int) -> str:
         return f"command {ledger.place(done[place - 1].index)}" if place else "the beginning"
 
+    expected = _ask(replica, query)
+    changed = differences(query.response.value, expected, "result")
     return Finding(
         f"the query {query.text} was answered on {query.response.member} with "
         f"{show(query.response.value)}, which the machine does not return at any point when the query may "
         "have been executed",
         [
             f"called after {name(query.lowest)}, and answered before anything after {name(query.highest)}",
-            f"at that moment, the query returns {show(_ask(replica, query))}",
+            f"at that moment, the query returns {show(expected)}",
+            *(f"{path}: {given} instead of {right}" for path, given, right in changed if path != "result"),
         ],
         "The result of a query must depend only on the state and its arguments, like that of a command.",
     )

@@ -1,14 +1,16 @@
 """`Deployer`: restarts the members with other builds, at first recklessly, and then as the guide says.
 
 While faults are injected, it kills or stops members at random moments, without a look at their health.
-Afterwards, it gives all members one build, and waits for the health of each. At any time, it runs a build
-once more if the status asks for that. It never accepts a new outcome, so no answer may change.
+Afterwards, it gives all members one build that works, and waits for the health of each. At any time, it
+runs a build once more if the status asks for that. It never accepts a new outcome, so no answer may change.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 
+from oarlock.machine.built_in.tenure import Build
 from oarlock.monitoring.health import problem_of
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
@@ -28,20 +30,30 @@ class Deployer:
 
     Args:
         processes: The latest process of each host.
+        corrected: Returns a build that works with the state, preferably the given one.
         only_forward: Whether the run ends with the last build, and only its canaries are rolled back.
 
     Attributes:
+        builds: Those from which the reckless deployments choose. The cluster starts with the first.
         is_done: Whether all members are healthy, and have the final build.
+        identities: The builds that have run, by what the log calls them.
         rescues: How often a build had to run once more.
     """
 
     def __init__(
-        self, builds: Sequence[str], processes: Mapping[str, LibraryMember], *, only_forward: bool
+        self,
+        builds: Sequence[str],
+        processes: Mapping[str, LibraryMember],
+        corrected: Callable[[str], str],
+        *,
+        only_forward: bool,
     ) -> None:
-        self._builds, self._processes, self._only_forward = builds, processes, only_forward
+        self.builds, self._processes, self._only_forward = builds, processes, only_forward
+        self._corrected = corrected
+        self.identities: dict[Build, str] = {}
         self._assigned: dict[str, str] = {}
         self._target = builds[0]
-        self._has_begun = self.is_done = False
+        self._has_begun = self._is_suspended = self.is_done = False
         self._stopping: dict[SimMember, int] = {}
         """The members that are being stopped cleanly, with the number of that process."""
         self._unneeded_at = self._restarted_at = 0.0
@@ -57,21 +69,28 @@ class Deployer:
         if self._has_begun:
             return
         self._has_begun, self._cluster, self._random = True, cluster, cluster.world.stream("builds")
-        self._assigned = dict.fromkeys(cluster.members, self._target)
-        self._target = self._builds[-1]
+        self._assigned = dict.fromkeys(cluster.members, self.builds[0])
+        self._target = self.builds[-1] if self._only_forward else self._random.choice(self.builds[1:])
         seconds, self._kill_share = cluster.parameters.safety_seconds, self._random.choice((0.0, 0.5, 1.0))
         for _ in range(round(seconds * self._random.choice((0.5, 1.0, 2.0)))):
             cluster.world.at(self._random.uniform(0.15, 0.95) * seconds, self._step)
         cluster.world.after(_TICK_SECONDS, self._tick)
 
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Let a block deploy another build, which is rolled back afterwards."""
+        self._is_suspended, self.is_done = True, False
+        yield
+        self._is_suspended, self._latest = False, None
+
     def _step(self) -> None:
         members = [each for each in self._cluster.members.values() if not each.removed]
         deployed = [each for each in members if self.build_for(each.name) == self._target]
         if not self._only_forward and (deployed == members or self._random.random() < _NEW_TARGET_SHARE):
-            self._target = self._random.choice(self._builds)
+            self._target = self._random.choice(self.builds)
         build = self._target
         if len(deployed) == 1 < len(members) and self._random.random() < _ROLLBACK_SHARE:
-            build = self._builds[0]
+            build = self.builds[0]
         if others := [each for each in members if self.build_for(each.name) != build]:
             self.deploy(self._random.choice(others), build, kill=self._random.random() < self._kill_share)
 
@@ -84,6 +103,8 @@ class Deployer:
                 member.start()
             elif member.runtime is None and member.wanted:
                 member.stop()  # It has lost the runtime in which it was waiting for the others.
+        if self._is_suspended:
+            return
         if not self._rescue() and not self._stopping and world.now > self._cluster.parameters.safety_seconds:
             self._finish()
 
@@ -97,19 +118,36 @@ class Deployer:
         elif now > self._unneeded_at + _RESCUE_SECONDS:
             self._unneeded_at = now
             self.rescues += 1
-            self.deploy(self._random.choice(self._cluster.running()), needed, kill=True)
+            self.deploy(self._random.choice(self._cluster.running()), self._edit_of(needed), kill=True)
         return bool(needed)
 
+    def _edit_of(self, name: str) -> str:
+        """Return the build that has a name, and the source files that the members wait for."""
+        for process in sorted(self._processes.values(), key=lambda each: -each.applied_index):
+            if process.gate.awaits.build == name:
+                return self.identities[Build(name, process.gate.awaits.sources)]
+        return name
+
     def _finish(self) -> None:
+        self._target = self._corrected(self._target)
+        # There may be no leader, because most members have a build that refuses to start.
         configuration = self._cluster.configuration()
-        if configuration is None:
-            return
-        members = [each for each in self._cluster.members.values() if each.id in configuration.ids]
+        members = [
+            each
+            for each in self._cluster.members.values()
+            if (each.id in configuration.ids if configuration else not each.removed)
+        ]
         late = [each for each in members if self.build_for(each.name) != self._target]
-        self.is_done = not late and (self.is_done or all(map(_is_healthy, members)))
+        self.is_done = not late and (self.is_done or not any(map(health_problem, members)))
         has_waited = self._cluster.world.now > self._restarted_at + _HEALTH_SECONDS
-        if late and (has_waited or self._latest is None or _is_healthy(self._latest)):
+        if late and (has_waited or self._latest is None or not health_problem(self._latest)):
             self.deploy(late[0], self._target, kill=False)
+
+    def restart(self, member: SimMember) -> None:
+        """Replace a process that has refused to start, as a supervisor does."""
+        if member.alive:
+            member.kill()
+            self._stopping[member] = member.starts
 
     def deploy(self, member: SimMember, build: str, *, kill: bool) -> None:
         """Restart a member with a build. One that is down gets it when its fault ends."""
@@ -131,6 +169,7 @@ async def _stop_cleanly(member: SimMember, process: LibraryMember) -> None:
     member.world.soon(member.stop)
 
 
-def _is_healthy(member: SimMember) -> bool:
+def health_problem(member: SimMember) -> str:
+    """Return why a member is not healthy, or ""."""
     status = member.status() if member.runtime is not None else None
-    return status is not None and not problem_of(status)
+    return "it is down" if status is None else problem_of(status) or ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -10,8 +11,8 @@ from typing import Any
 
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.library.access import QueryCall
-from oarlock.machine import Command, Machine, MachineAdapter, StateMachine, encode_call
-from oarlock.machine.built_in.tenure import runs_application
+from oarlock.machine import Command, InThread, Machine, MachineAdapter, StateMachine, encode_call
+from oarlock.machine.built_in.tenure import Build, runs_application
 from oarlock.machine.declare import kind_of
 from oarlock.machine.values.calls import decode_call
 from oarlock.runtime.runtime import Runtime
@@ -22,32 +23,65 @@ from oarlock.sim.workloads.library_member import LibraryMember, running_host
 from oarlock.sim.workloads.workload import MemberResponse, failed
 
 
+class _ReportingAdapter(MachineAdapter):
+    """An adapter that reports the upgrades that fail in a rehearsal."""
+
+    on_failed_upgrade: Callable[[IncompatibleCode], None]
+
+    async def rehearse_upgrades(self, in_thread: InThread) -> None:
+        try:
+            await super().rehearse_upgrades(in_thread)
+        except IncompatibleCode as error:
+            self.on_failed_upgrade(error)
+            raise
+
+
 class BuildMember(LibraryMember):
-    """A member that reports each command of the application that it executes."""
+    """A member that reports each command of the application that it executes, and what its code refuses."""
 
     def __init__(self, machine: StateMachine, build: str, workload: BuildMembers) -> None:
-        super().__init__(MachineAdapter(machine), lambda _: None, is_comparable=False, build=build)
+        adapter = _ReportingAdapter(machine)
+        adapter.on_failed_upgrade = workload.upgrade_failed
+        super().__init__(adapter, lambda _: None, is_comparable=False, build=build.partition("/")[0])
         self.adapter.backend.open(None, is_new=True)
         self.host = running_host()
         self.build = build
         self.machine = machine
         self._workload = workload
 
+    async def run(self, member: SimMember, runtime: Runtime) -> None:
+        self.member = member
+        try:
+            await super().run(member, runtime)
+        except IncompatibleCode as error:  # `refused` or `halted` has judged the cause.
+            member.log("fail", f"refuses to start: {error}")
+            member.world.soon(self._workload.deployer.restart, member)
+
     def prepare(self, chunks: Iterable[bytes]) -> Any:
         with self._reporting_refusal():
             return super().prepare(chunks)
+
+    def install(self, prepared: Any, applied_index: int) -> None:
+        with self._reporting_refusal():
+            super().install(prepared, applied_index)
+        if self.gate.unreadable:
+            self._workload.refused(self, self.gate.unreadable)
 
     @contextmanager
     def _reporting_refusal(self) -> Iterator[None]:
         try:
             yield
         except IncompatibleCode as error:
-            self._workload.refused(self, error)
+            self._workload.refused(self, str(error))
             raise
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        with self._reporting_refusal():
+        try:
             results = super().apply(commands, applied_index)
+        except IncompatibleCode as error:
+            self._workload.halted(self, error)
+            raise
+        self._workload.applied(self)
         for command in commands:  # `ObservedMachine` passes one at a time.
             name = decode_call(command.data).name
             found = self.adapter.commands.by_name.get(name)
@@ -80,7 +114,8 @@ class BuildMembers(ABC):
     """Starts the members, and serves requests. Subclasses add the rest of a `Workload`.
 
     Args:
-        builds: What makes the state machine of each build. The cluster starts with the first.
+        builds: What makes the state machine of each build. The cluster starts with the first. A key such as
+            "name/edit" stands for other source files under one name.
         only_forward: See `Deployer`.
     """
 
@@ -89,21 +124,45 @@ class BuildMembers(ABC):
     ) -> None:
         self._builds = builds
         self.processes: dict[str, BuildMember] = {}
-        self.deployer = Deployer([*builds], self.processes, only_forward=only_forward)
+        self.deployer = Deployer([*builds], self.processes, self.corrected, only_forward=only_forward)
         self.executed_by: dict[int, str] = {}
         """The build that has executed each index."""
+        self.tenures, self.version = 0, 1
+        """The number of the latest tenure and the latest version that any member has applied."""
+        self.build_counts = Counter[str]()
 
     def make_machine(self, directory: Path) -> Machine:
         build = self.deployer.build_for(host := running_host())
         self.processes[host] = BuildMember(self._builds[build](), build, self)
+        self.deployer.identities[self.processes[host].gate.own] = build
         return self.processes[host]
 
     def member_started(self, member: SimMember) -> None:
         if member.runtime is not None:
             member.spawn(self.processes[member.name].run(member, member.runtime))
 
-    def refused(self, process: BuildMember, error: IncompatibleCode) -> None:
-        """Judge a member whose code cannot apply an entry, or cannot read a snapshot."""
+    def corrected(self, build: str) -> str:
+        """Return a build that works with the state, preferably the given one."""
+        return build
+
+    def in_force(self, process: BuildMember) -> str:
+        """Return the build that is in force at a member's applied index."""
+        tenure = process.gate.tenure
+        return self.deployer.identities[Build(tenure.build, tenure.sources)]
+
+    def applied(self, process: BuildMember) -> None:
+        """Note that a member has applied an entry."""
+        self.tenures = max(self.tenures, process.gate.tenure.number)
+        if process.adapter.version > self.version:
+            self.version = process.adapter.version
+            self.build_counts["succeeded upgrades"] += 1
+
+    def upgrade_failed(self, error: IncompatibleCode) -> None:
+        """Judge a rehearsal that has failed."""
+        self.build_counts["failed upgrades"] += 1
+
+    def halted(self, process: BuildMember, error: IncompatibleCode) -> None:
+        """Judge a member whose code cannot apply an entry."""
         raise AssertionError(f"the build {process.build} halts: {error}")
 
     def reported_difference(self, cluster: Cluster) -> str | None:
@@ -114,11 +173,17 @@ class BuildMembers(ABC):
         return None
 
     def executed(self, process: BuildMember, command: Command) -> None:
-        first = self.executed_by.setdefault(command.index, process.build)
-        if first != process.build:
+        build, gate = process.build, process.gate
+        if command.index <= gate.inherited_at and gate.tenure.build == gate.own.name:
+            build = self.in_force(process)  # `check` demands the effect that this build would have had.
+        if (first := self.executed_by.setdefault(command.index, build)) != build:
+            raise AssertionError(f"two builds have executed index {command.index}: {first} and {build}")
+        if (stamp := decode_call(command.data).tenure) != gate.tenure.stamp:
             raise AssertionError(
-                f"two builds have executed index {command.index}: {first} and {process.build}"
+                f"{build} has executed a command of tenure {stamp} in tenure {gate.tenure.number}"
             )
+        if process.adapter.version < process.adapter.code_version:
+            raise AssertionError(f"{build} has executed index {command.index} before its upgrades")
         self.check(process, command)
 
     def serve(
@@ -134,6 +199,10 @@ class BuildMembers(ABC):
             answer(MemberResponse(error="the member is starting"))
         else:
             member.spawn(respond())
+
+    @abstractmethod
+    def refused(self, process: BuildMember, why: str) -> None:
+        """Judge a member whose code cannot load a snapshot."""
 
     @abstractmethod
     def check(self, process: BuildMember, command: Command) -> None:

@@ -1,4 +1,4 @@
-"""The `builds` workload: a ledger in three builds, each of which charges another fee.
+"""The `builds` workload: a ledger whose builds change the fee, migrate the state, or cannot work with it.
 
 Every payment has its own number, and its answer is the new total. So the final ledger tells for each answer
 whether it still holds, and where it belongs in the order of the calls.
@@ -6,65 +6,71 @@ whether it still holds, and where it belongs in the order of the calls.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
-from oarlock.machine import Command, StateMachine, command, query
+from oarlock.errors import OarlockError
+from oarlock.machine import Command
 from oarlock.sim.checks.history import Call, HistoryVerdict, LoggedOperation, Recorder, find_reversed
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.workloads.builds.members import BuildMember, BuildMembers
+from oarlock.sim.workloads.builds.stall import stall_deployment
+from oarlock.sim.workloads.builds.tills import (
+    OPENING_TOTAL,
+    ROUND_PAYMENT,
+    SOUND,
+    TILLS,
+    StrictTill,
+    Till,
+    obstacle,
+)
 from oarlock.sim.workloads.workload import Client
 
 _QUERY_SHARE = 0.3
-
-
-class Till(StateMachine):
-    """The first build. The state is small, because the simulator transfers snapshots slowly."""
-
-    FEE = 1
-
-    def __init__(self) -> None:
-        self.total = self.payment = 0
-
-    @command
-    def pay(self, payment: int) -> int:
-        self.total += self.FEE
-        self.payment = payment
-        return self.total
-
-    @query
-    def read(self) -> int:
-        return self.total
-
-    def snapshot(self) -> tuple[int, int]:
-        return self.total, self.payment
-
-    def restore(self, state: tuple[int, int]) -> None:
-        self.total, self.payment = state
-
-
-class SecondTill(Till):
-    FEE = 10**4
-
-
-class ThirdTill(Till):
-    FEE = 10**8
-
-
-_BUILDS = {"first": Till, "second": SecondTill, "third": ThirdTill}
+_STALL_SHARE = 0.4
 
 
 class BuildsWorkload(BuildMembers):
     """Implements `oarlock.sim.workloads.workload.Workload`."""
 
     def __init__(self) -> None:
-        super().__init__(_BUILDS)
+        super().__init__(TILLS)
         self._payments = 0
+        self._tenure_on: dict[str, int] = {}
         self._ledger: dict[int, tuple[int, int]] = {}
         """The total and the payment at each index that was executed."""
 
+    def corrected(self, build: str) -> str:
+        return build if build in SOUND and self.version <= TILLS[build].VERSION else SOUND[-1]
+
+    def applied(self, process: BuildMember) -> None:
+        # Only a build that has been in force can ever be needed to run once more.
+        if process.gate.tenure.number > self.tenures:
+            build = self.in_force(process)
+            if why := _obstacle(build, process):
+                raise AssertionError(f"{build} has come into force, but cannot work with the state ({why})")
+        if process.runtime is not None and process.gate.tenure.number > self._tenure_on.get(process.host, 0):
+            self._tenure_on[process.host] = process.gate.tenure.number
+            self._payments += 1
+            if not process.gate.tenure.is_paused and self._payments % 2:
+                process.member.spawn(self._pay_at_once(process, self._payments))
+        super().applied(process)
+
+    async def _pay_at_once(self, process: BuildMember, payment: int) -> None:
+        """Call between two steps of a switch, which a client's request hardly ever hits."""
+        with suppress(OarlockError):
+            await process.call(Till.pay, (payment,), process.member.parameters.request_timeout)
+
+    def refused(self, process: BuildMember, why: str) -> None:
+        is_too_old = process.adapter.code_version < self.version
+        if not is_too_old and not isinstance(process.machine, StrictTill):
+            raise AssertionError(f"the build {process.build} cannot load the state: {why}")
+        self.build_counts["states that were too new" if is_too_old else "unreadable states"] += 1
+
     def check(self, process: BuildMember, command: Command) -> None:
-        state = cast(Till, process.machine).snapshot()
+        till = cast(Till, process.machine)
+        state = till.units // till.UNITS_PER_EURO, till.payment
         if self._ledger.setdefault(command.index, state) != state:
             raise AssertionError(
                 f"index {command.index} has had two effects: {self._ledger[command.index]} and {state}"
@@ -88,6 +94,36 @@ class BuildsWorkload(BuildMembers):
         return call.returned is not None
 
     async def final(self, client: Client) -> None:
+        await self._read_everywhere(client)
+        if client.random.random() < _STALL_SHARE:
+            client.drained = lambda: 1  # The second deployment gets a time limit of its own.
+            await self._stall(client)
+            await self._read_everywhere(client)
+
+    async def _stall(self, client: Client) -> None:
+        configuration, members = client.cluster.configuration(), client.cluster.participants()
+        voters = [each for each in members if configuration and configuration.is_voter(each.id)]
+        client.random.shuffle(voters)
+        majority = voters[: len(voters) // 2 + 1]
+        if majority == voters:
+            return
+
+        async def pay() -> None:
+            while True:
+                self._payments += 1
+                if self._payments % ROUND_PAYMENT and await self._call(
+                    client, (self._payments,), voters[-1].name
+                ):
+                    return
+                await client.think()
+
+        await pay()
+        reasons = {build: _obstacle(build, self.processes[voters[-1].name]) for build in TILLS}
+        build = client.random.choice([each for each in ("first", "fragile", "strict") if reasons[each]])
+        await stall_deployment(self, client, majority, build, reasons[build], pay)
+        self.build_counts["stalled deployments"] += 1
+
+    async def _read_everywhere(self, client: Client) -> None:
         while not self.deployer.is_done:
             await client.think()
         for member in client.cluster.participants():
@@ -101,9 +137,9 @@ class BuildsWorkload(BuildMembers):
         )
 
     def _problem_of_ledger(self) -> str | None:
-        before, paid = 0, set[int]()
+        before, paid = OPENING_TOTAL, set[int]()
         for index, (total, payment) in sorted(self._ledger.items()):
-            if total != before + _BUILDS[self.executed_by[index]].FEE:
+            if total != before + TILLS[self.executed_by[index]].FEE:
                 return f"the total {total} at index {index} does not continue the total {before}"
             if payment in paid:
                 return f"pay({payment}) was executed twice"
@@ -113,7 +149,7 @@ class BuildsWorkload(BuildMembers):
 
     def _problem_of_answers(self, calls: list[Call]) -> str | None:
         total_of = {payment: total for total, payment in self._ledger.values()}
-        totals, operations = {0, *total_of.values()}, []
+        totals, operations = {OPENING_TOTAL, *total_of.values()}, []
         for call in calls:
             total = total_of.get(call.arguments[0]) if call.arguments else call.result
             if call.failed and total is not None:
@@ -128,3 +164,7 @@ class BuildsWorkload(BuildMembers):
             later, earlier = found
             return f"linearizability: {later.what} at {later.called:.3f} s has missed {earlier.what}"
         return None
+
+
+def _obstacle(build: str, process: BuildMember) -> str:
+    return obstacle(build, cast(Till, process.machine), process.adapter.version)
