@@ -23,7 +23,7 @@ from oarlock.tls.authority import Authority
 from oarlock.transport import parse_peer_url
 from tests.library.remote.office import Members, Office, Overdrawn
 from tests.polling import eventually
-from tests.setups.marks import executes, in_process, local_state, plain_only
+from tests.setups.marks import executes, local_state, plain_only
 from tests.setups.setup import Setup
 
 pytestmark = pytest.mark.setups
@@ -250,7 +250,7 @@ async def test_requests_that_would_bypass_the_log_or_stop_the_members_are_reject
 
 
 @pytest.mark.slow
-@in_process
+@local_state  # A member that stands by cannot tell which sessions are open, and so applies no quota.
 async def test_connections_sessions_waits_and_versions_are_bounded(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
