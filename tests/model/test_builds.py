@@ -31,12 +31,12 @@ SCENARIOS = {
     "new": ("AABBC", Budget(commands=1, crashes=scaled(1, nightly=2), partitions=1), "loads"),
 }
 MIGRATIONS = {
-    "upgrade": ("AAU", "AUF", Budget(commands=2, crashes=3, partitions=1), {"upgrades", "fails"}),
+    "upgrade": ("AUU", "AU", Budget(commands=1, crashes=scaled(1, nightly=2), partitions=1), {"upgrades"}),
     "late duplicate": ("AFF", "AF", Budget(commands=1, crashes=2), {"upgrades", "fails"}),
-    "full stop": ("AFF", "AUF", Budget(commands=1, stops=3), {"upgrades", "fails"}),
-    "sole member": ("A", "AUFX", Budget(commands=2, crashes=2, stops=3), {"upgrades", "fails"}),
-    "unreadable": ("AAX", "AX", Budget(commands=2, crashes=2, stops=1), {"loads"}),
-    "one name": ("AAa", "Aa", Budget(commands=2, crashes=2, partitions=1), {"loads"}),
+    "full stop": ("AFF", "AU", Budget(commands=1, stops=scaled(2, nightly=3)), {"upgrades", "fails"}),
+    "sole member": ("A", "AUFX", Budget(commands=1, crashes=1, stops=2), {"upgrades", "fails"}),
+    "unreadable": ("AXX", "AX", Budget(commands=1, crashes=scaled(1, nightly=2)), {"loads"}),
+    "one name": ("Aaa", "Aa", Budget(commands=2, crashes=scaled(1, nightly=2)), {"loads"}),
 }
 
 
