@@ -3,7 +3,7 @@
 ::
 
     for change in replica.changes():
-        print(change.commands, replica.peek(Dict.copy))
+        print(change.commands, replica.query(Dict.copy))
 """
 
 from __future__ import annotations

@@ -137,7 +137,7 @@ class Readiness:
         return (
             f"{cause} {build} has to run once more{files}: start it on "
             f"{existing.get(tenure.accepted_by, 'any member')}, and wait until all running members are "
-            f"healthy. {_ACCEPT}"
+            f"healthy. Then stop it cleanly, so that it closes its replica. {_ACCEPT}"
         )
 
     def outage(self) -> str:
