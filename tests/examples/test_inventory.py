@@ -31,7 +31,7 @@ RUN_BY = {
     "docs/guide/library/batteries.md": [DOCS] * 2,
     "docs/guide/library/celery.md": [OPERATIONS] * 2,
     "docs/guide/library/consumers.md": ["library/named/test_consumers.py"] * 2,
-    "docs/guide/library/deploy.md": [LIBRARY] * 4,
+    "docs/guide/library/deploy.md": [LIBRARY] * 5,
     "docs/guide/library/django-tasks.md": ["django/test_guide.py"] * 4,
     "docs/guide/library/django.md": [REMOTE] * 4,
     "docs/guide/library/embed.md": [LIBRARY] * 4,

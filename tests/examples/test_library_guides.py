@@ -90,11 +90,11 @@ class Reader:
         await run(self.with_free_ports(example), self.names)
 
     @contextlib.asynccontextmanager
-    async def member(self, machine: Any) -> AsyncIterator[oarlock.Replica[Any]]:
+    async def member(self, machine: Any, **options: Any) -> AsyncIterator[oarlock.Replica[Any]]:
         """Run a cluster of one, which the examples know as `replica`."""
         peers = self.names["peers"]
         async with oarlock.Replica(
-            machine, name="a", data_dir="a", initial_cluster=peers, secret=SECRET
+            machine, name="a", data_dir="a", initial_cluster=peers, secret=SECRET, **options
         ) as replica:
             self.names["replica"] = replica
             await replica.wait_for_leader(PATIENCE)
@@ -293,8 +293,25 @@ async def test_the_shop_puts_its_build_in_force(reader: Reader, tmp_path, monkey
 
 
 @plain_only
+async def test_the_till_moves_to_cents_before_its_first_command(reader: Reader) -> None:
+    class Till(oarlock.StateMachine):
+        total: int = 0
+
+        @oarlock.command
+        def pay(self, euros: int) -> None:
+            self.total += euros
+
+    async with reader.member(Till(), build="euros") as replica:
+        await replica.submit(Till.pay, 1)
+    await reader.run(examples("guide/library/deploy")[1], oarlock=oarlock)
+    async with reader.member(till := reader.names["Till"](), build="cents") as replica:
+        await replica.submit(type(till).pay, 2)
+        assert till.total == 300
+
+
+@plain_only
 async def test_the_bank_keeps_its_old_behavior_until_the_switch(reader: Reader) -> None:
-    await reader.run(examples("guide/library/deploy")[2])
+    await reader.run(examples("guide/library/deploy")[3])
     bank = reader.names["Bank"]()
     with at_version(1):
         bank.pay_in("ann", 70)
@@ -317,7 +334,7 @@ async def test_the_shop_with_a_renamed_and_a_removed_field_reads_its_orders(read
 
     async with reader.member(Shop()) as replica:
         await replica.submit(Shop.place)
-    await reader.run(examples("guide/library/deploy")[1], oarlock=oarlock, pydantic=pydantic)
+    await reader.run(examples("guide/library/deploy")[2], oarlock=oarlock, pydantic=pydantic)
     async with reader.member(shop := reader.names["Shop"]()):
         assert shop.orders[1].model_dump() == {"buyer": "ann"}
 

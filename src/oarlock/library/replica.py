@@ -141,10 +141,11 @@ class Replica(ClusterHandle[M]):
             to state machines that have snapshots: derived ones, or those of `snapshot` and `restore`.
         build: Identifies this program's code, such as its Git commit. Only one build then executes each
             command: a member with another build forwards its calls, until a majority has that build and
-            the cluster switches to it. The class needs snapshots.
-        auto_upgrade: Whether the cluster switches to a new `version` of the state machine as soon as all
-            members have it. If any member sets ``auto_upgrade=False``, the version only changes when you call
-            `upgrade`. Until that call, you can still roll back.
+            it has loaded and migrated the state. The class needs snapshots.
+        auto_upgrade: Whether the cluster switches to a new `version` of the state machine together with the
+            build or, without builds, as soon as all members have it. If any member sets
+            ``auto_upgrade=False``, the version only changes when you call `upgrade`. Until that call, you can
+            still roll back.
         auto_replace: Whether a member whose data is lost, damaged or stale quarantines that data and requests
             a new ID. With ``auto_replace=False``, `start` waits until an operator runs
             `oarlock member replace`.

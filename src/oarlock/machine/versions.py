@@ -2,7 +2,8 @@
 
 A cluster starts at version 1. A log entry switches the cluster to a higher version, so all members switch at
 the same index. The version switch is proposed only once every member's code supports the version
-(`oarlock.runtime.rollout`). A new cluster switches before its first command.
+(`oarlock.runtime.rollout`), or together with a build (`oarlock.library.member.builds.switch`). A new cluster
+switches before its first command.
 """
 
 from __future__ import annotations
@@ -131,9 +132,10 @@ current_version: ContextVar[ClusterVersion | None] = ContextVar("oarlock_machine
 def machine_version() -> int:
     """Return the state machine version in effect for the current command, which is the same on every member.
 
-    A new cluster runs its first command at the version of its class. It switches to a higher version only
-    after every member runs a class that supports that version. When the log is replayed, each command gets
-    the same version as when it first ran. Queries, `snapshot` and `restore` may call this function too.
+    A new cluster runs its first command at the version of its class. It switches to a higher version together
+    with a build, or after every member runs a class that supports that version. When the log is replayed,
+    each command gets the same version as when it first ran. Queries, `snapshot` and `restore` may call this
+    function too.
 
     Raises:
         UsageError: No method of a replicated state machine is running.
