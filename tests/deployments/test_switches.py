@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.deployments.containers import Containers, Ledger, Release, containers_in
+from tests.older_release import RELEASE, environment_of
 from tests.polling import insist
 
 pytestmark = [pytest.mark.processes, pytest.mark.peers, pytest.mark.timeout(300)]
@@ -148,3 +149,36 @@ def test_edited_code_under_the_same_name_takes_no_answer_back(till: Till) -> Non
     insist(has_switched)
     assert till.prices() == [1, 2]
     assert not till.ledger.unanswered
+
+
+OWN_SNAPSHOTS = """
+    def snapshot(self) -> dict[str, list[tuple[str, int]]]:
+        return dict(version{version}=self.payments)
+
+    def restore(self, state: dict[str, list[tuple[str, int]]]) -> None:
+        self.payments = state[f"version{{oarlock.machine_version()}}"]
+        if {price} == 2 and len(self.payments) > 1:
+            raise ValueError("cannot restore")
+"""
+
+
+def test_a_member_of_0_7_takes_over_again_from_builds_that_fail(tmp_path: Path, tmp_path_factory) -> None:
+    with containers_in(tmp_path, "abc", ["--threads=3"], request_timeout=25, shared=False) as containers:
+        till = Till(containers, OBJECTS + OWN_SNAPSHOTS)
+        containers["c"].environment |= environment_of(RELEASE, tmp_path_factory)
+        containers.start(till.old)
+        containers.until_healthy()
+        with containers.load("pay") as till.ledger:
+            # Killed members keep their first snapshot, which this build can still load.
+            unreadable = Release(till.edited.source, "unreadable")
+            for name in "ab":
+                containers.kill(name)
+                containers.start(unreadable, name)
+                till.ledger.until_answered("abc")
+            containers.until_problem("b", "cannot restore")
+            assert till.prices() == [1]
+            till.deploy(till.broken, "a")
+            till.deploy(till.broken, "b", "UNIQUE constraint failed")
+            till.deploy(till.old, "ba")
+            assert till.prices() == [1]
+            assert "KeyError" not in containers["a"].log() + containers["b"].log()

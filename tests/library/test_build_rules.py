@@ -33,9 +33,9 @@ def test_only_a_sound_voter_that_stays_counts_for_a_switch(second, switches) -> 
 
 
 def test_a_member_that_completes_or_may_complete_the_majority_needs_the_state() -> None:
-    assert not rules.needs_state(THREE, Build("B"), {1: NEW, 2: OLD, 3: OLD}, [])
-    assert rules.needs_state(THREE, Build("B"), {1: NEW, 2: NEW, 3: OLD}, [])
-    assert rules.needs_state(THREE, Build("B"), {1: NEW, 3: OLD}, [2])
+    assert not rules.needs_state(THREE, NEW, {1: NEW, 2: OLD, 3: OLD}, [])
+    assert rules.needs_state(THREE, NEW, {1: NEW, 2: NEW, 3: OLD}, [])
+    assert rules.needs_state(THREE, NEW, {1: NEW, 3: OLD}, [2])
 
 
 def test_the_last_old_member_stays_until_the_new_ones_have_the_state() -> None:
@@ -103,3 +103,18 @@ def test_a_pause_ends_if_the_build_in_force_cannot_write_its_snapshot() -> None:
     stuck = {1: NEW, 2: NEW, 3: replace(old, is_stuck=True)}
     assert rules.next_tenure(THREE, paused, stuck) == Tenure(3, "A")
     assert rules.next_tenure(THREE, Tenure(3, "A"), stuck) is None
+
+
+def test_one_member_rehearses_and_a_healthy_one_goes_first() -> None:
+    paused = TENURE.continued(is_paused=True)
+    new = replace(NEW, condition=Condition.CURRENT, tenure=paused, code_version=3, is_unmigrated=True)
+    reports = {1: new, 2: replace(new, was_ready=True), 3: replace(OLD, tenure=paused)}
+    assert [each for each in reports if rules.needs_rehearsal(THREE, reports[each], reports, None)] == [2]
+
+
+def test_an_upgrade_waits_for_the_members_of_0_7_that_have_the_same_name() -> None:
+    own, old = replace(OLD, sources=7, code_version=3, is_unmigrated=True), replace(OLD, is_hasty=True)
+    for reports in ({1: own, 2: old, 3: old}, {1: own, 2: own, 3: old}):
+        assert not rules.may_upgrade(THREE, own, reports, TENURE)
+        assert not rules.needs_state(THREE, own, reports, [])
+    assert rules.may_upgrade(THREE, own, {1: own, 2: own}, TENURE)

@@ -338,6 +338,9 @@ class Deployments:
                 executes = servers and latest.allows(reports[servers[0]].identity) and not latest.is_paused
                 if not (executes or rules.lacks_executor(self._configuration, reports)):
                     return GOES_ON
+                standbys = [each for each in reports.values() if each.condition is Condition.STANDING_BY]
+                if executes and any(latest.allows(each.identity) for each in standbys):
+                    return GOES_ON
                 break
         self._recovering.update(path)
         return ""

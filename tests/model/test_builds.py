@@ -24,7 +24,7 @@ from tests.settings import scaled
 pytestmark = pytest.mark.slow
 
 SCENARIOS = {
-    "faults": ("AABBC", Budget(commands=2, crashes=2, partitions=scaled(1, nightly=2)), "returns"),
+    "faults": ("AABBC", Budget(commands=2, crashes=scaled(1, nightly=2), partitions=1), "returns"),
     "snapshots": ("AABBC", Budget(commands=1, crashes=2, snapshots=1), "compacts"),
     "clean stops": ("AABBC", Budget(commands=1, stops=scaled(2, nightly=3)), "pauses"),
     "operator": ("ABBBC", Budget(commands=1, crashes=1, partitions=1, acceptances=1), "repeats"),
@@ -35,7 +35,7 @@ MIGRATIONS = {
     "late duplicate": ("AFF", "AF", Budget(commands=1, crashes=2), {"upgrades", "fails"}),
     "full stop": ("AFF", "AU", Budget(commands=1, stops=scaled(2, nightly=3)), {"upgrades", "fails"}),
     "sole member": ("A", "AUFX", Budget(commands=1, crashes=1, stops=2), {"upgrades", "fails"}),
-    "unreadable": ("AXX", "AX", Budget(commands=1, crashes=scaled(1, nightly=2)), {"loads"}),
+    "unreadable": ("AXX", "AX", Budget(commands=1, crashes=2), {"loads"}),
     "one name": ("Aaa", "Aa", Budget(commands=2, crashes=scaled(1, nightly=2)), {"loads"}),
 }
 
@@ -77,7 +77,7 @@ def test_a_build_only_comes_into_force_with_a_state_that_it_can_use(scenario):
         (rules.next_tenure, "tenure.is_paused and can_go_on", "False", "clean stops", GOES_ON),
         (rules.state_source, "each.tenure.allows(own.identity)", "False", "faults", GOES_ON),
         (rules.state_source, "is_wanted or", "", "upgrade", GOES_ON),
-        (rules.may_propose, "not tenure.is_paused", "True", "late duplicate", FITS),
+        (rules.may_propose, "not tenure.is_paused", "True", "full stop", GOES_ON),
         (rules.may_serve, "not is_unmigrated", "True", "upgrade", MIGRATED),
         (rules.proposal, "is_rehearsed(tenure, rehearsed_in)", "True", "late duplicate", FITS),
         (rules.is_rehearsed, "rehearsed_in.is_followed_by(tenure)", "True", "late duplicate", FITS),

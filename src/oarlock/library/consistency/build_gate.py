@@ -105,7 +105,20 @@ class BuildGate:
     def has_own_state(self) -> bool:
         """Whether this member's build was in force with its present state."""
         is_complete = self._adapter.applied_index >= self.accepted_at and not self.is_rehearsing
-        return self.custody.is_native and is_complete
+        return self.custody.is_native and is_complete and not self._has_only_loaded()
+
+    @property
+    def due(self) -> int:
+        """The index that this member's snapshot has to reach: see `Custody.due`."""
+        return 0 if self._has_only_loaded() else self.custody.due
+
+    def _has_only_loaded(self) -> bool:
+        """Whether the state is that of an earlier version's snapshot, which a rollback may still need."""
+        adapter = self._adapter
+        if not (self.is_unmigrated and adapter.replaced_at) or self.accepted_at or self.is_manual:
+            return False
+        last_run = adapter.last_run.copy()  # A worker thread may be applying commands.
+        return all(last_run.get(name, 0) <= adapter.replaced_at for name in self._checksums)
 
     @property
     def reason(self) -> str:

@@ -138,6 +138,8 @@ class Report(msgspec.Struct, frozen=True):
     """Its `wanted_build`, for the members that are connected to fewer others."""
     is_stuck: bool = False
     """Whether it has failed to write the snapshot that another build needs."""
+    was_ready: bool = False
+    """Whether it has been healthy since its start."""
     is_hasty: bool = True
     """True for Oarlock 0.7, which switches as soon as a build has the majority, and would end a pause."""
 
@@ -297,15 +299,36 @@ def _holds_calls(configuration: Configuration, own: Report, reports: Reports) ->
     tenure = own.tenure
     if tenure.is_paused or own not in _in_force(_fit(reports), tenure).values():
         return False
+    migrating = [member for member, each in reports.items() if each.code_version >= own.code_version]
+    if _has_older_twin(own, reports) or not is_quorum(configuration, {*migrating, *unfit(reports)}):
+        return False
     members = _in_force(_having(reports, Condition.CURRENT), tenure).values()
-    return is_quorum(configuration, reports) and all(each.is_unmigrated or each.is_hasty for each in members)
+    return all(each.is_unmigrated or each.is_hasty for each in members)
+
+
+def _has_older_twin(own: Report, reports: Reports) -> bool:
+    """Whether a member with an earlier version counts as the same build, and would halt at the upgrade."""
+    twins = _in_force(_fit(reports), own.tenure).values() if own.tenure.allows(own.identity) else ()
+    return any(each.code_version < own.code_version for each in twins)
+
+
+def _rehearses_first(own: Report, reports: Reports) -> bool:
+    """Whether it is a member's turn. An upgrade can block or kill its process, which must not end the quorum.
+
+    A healthy member goes first, because an orchestrator restarts the others, which then forget a failure.
+    """
+    able = _having(_reliable(reports), Condition.CURRENT, Condition.STANDING_BY)
+    alike = [member for member, each in able.items() if each.identity == own.identity and each.is_unmigrated]
+    if not own.tenure.is_paused:  # Without a pause, no snapshot is on its way to those that stand by.
+        alike = [member for member in alike if able[member].condition is Condition.CURRENT]
+    return bool(alike) and able[min(alike, key=lambda member: (not able[member].was_ready, member))] is own
 
 
 def needs_rehearsal(
     configuration: Configuration, own: Report, reports: Reports, rehearsed_in: Tenure | None
 ) -> bool:
     """Whether a current member tries its upgrades now."""
-    if not own.is_unmigrated or is_rehearsed(own.tenure, rehearsed_in):
+    if is_rehearsed(own.tenure, rehearsed_in) or not _rehearses_first(own, reports):
         return False
     return _is_candidate(configuration, own, reports) or _holds_calls(configuration, own, reports)
 
@@ -401,12 +424,15 @@ def is_migrating(reports: Reports) -> bool:
 
 
 def needs_state(
-    configuration: Configuration, build: Build, reports: Reports, silent: Collection[NodeId]
+    configuration: Configuration, own: Report, reports: Reports, silent: Collection[NodeId]
 ) -> bool:
     """Whether a starting member is only healthy once it executes, which keeps the last old member running.
 
     Args:
         silent: The members that may be about to report the same build.
     """
+    if _has_older_twin(own, reports):
+        return False  # Its upgrade waits until the deployment has reached that member.
+    build = own.identity
     completes_majority = is_quorum(configuration, [*_with_build(_staying(reports), build), *silent])
     return completes_majority or latest_tenure(reports).allows(build)

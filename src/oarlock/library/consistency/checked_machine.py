@@ -155,8 +155,8 @@ class CheckedMachine:
     def is_verified(self) -> bool:
         """Whether the replay has ended, and this member executes commands."""
         has_replayed = self.applied_index >= self.replay.last and not self._is_verifying
-        is_intact = self.halted() is None and not self.gate.is_rehearsing
-        return has_replayed and is_intact and self.gate.is_in_force
+        executes = self.gate.is_in_force and not self.gate.is_unmigrated
+        return has_replayed and self.halted() is None and executes
 
     def _last_recorded(self) -> int:
         self.open()

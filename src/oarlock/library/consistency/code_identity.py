@@ -147,8 +147,8 @@ class _Reach:
         return crc32(ascii(sorted(texts - {""})).encode())
 
     def names(self) -> set[str]:
-        """Return the names in all functions that were followed so far."""
-        return {name for _, names in self._read.values() for name in names}
+        """Return the names of all functions that were followed so far, and the names in them."""
+        return {name for code, (_, names) in self._read.items() for name in (code.co_name, *names)}
 
     def walk(
         self, left: list[tuple[str, Any]], machine: object, texts: set[str]

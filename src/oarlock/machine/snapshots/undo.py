@@ -13,10 +13,11 @@ from typing import Any
 from oarlock.machine.parts import has_snapshot_methods
 from oarlock.machine.snapshots.contents import is_machine
 from oarlock.machine.snapshots.initial import InitialState
+from oarlock.machine.snapshots.settings import Changes
 from oarlock.machine.values.graph import Checksums, attributes
 
 _VALUES_MAX = 10_000
-"""A larger attribute has got its values from `restore` or from commands, so a snapshot replaces it."""
+"""A larger attribute is not compared. It is reset unless the code of the upgrades shows that they keep it."""
 
 
 @contextmanager
@@ -31,12 +32,21 @@ def resetting_changes(initial: InitialState) -> Iterator[None]:
         for name in after.keys() - before.keys():
             object.__delattr__(machine, name)
         for name, sums in before.items():
-            if sums is None or name not in blank or (name in after and _checksums(after[name]) == sums):
+            if name not in blank or (name in after and _is_unchanged(initial, name, after[name], sums)):
                 continue
             if has_snapshot_methods(after.get(name)):  # Handles and commands refer to this very object.
                 after[name].restore(blank[name].snapshot())
             elif not is_machine(after.get(name)):
                 object.__setattr__(machine, name, blank[name])
+
+
+def _is_unchanged(initial: InitialState, name: str, value: Any, before: dict[str, int] | None) -> bool:
+    if before is not None:
+        return _checksums(value) == before
+    try:
+        return Changes(initial.copy, ["upgrade"]).leaves_alone(name, attributes(initial.copy)[name])
+    except Exception:  # In doubt, the code changes it.
+        return False
 
 
 def _checksums(value: Any) -> dict[str, int] | None:

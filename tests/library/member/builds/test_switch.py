@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import sys
 from typing import Any
 
@@ -16,6 +15,7 @@ from oarlock.library.member.builds import deployment
 from oarlock.library.member.builds.rehearsal import Rehearsal
 from oarlock.library.member.builds.switch import Switch
 from oarlock.monitoring.doctor import diagnose
+from tests.crash_images import copy_running
 from tests.library.member.builds import test_deployment
 from tests.library.member.builds.test_long_logs import crash
 from tests.polling import until
@@ -160,7 +160,8 @@ async def test_any_build_follows_a_crash_before_the_upgrade_is_logged(shops, mon
 
     def copying_first(method):
         async def step(*arguments):
-            images.append(shutil.copytree(data_dir, shops.directory / str(len(images))))
+            images.append(shops.directory / str(len(images)))
+            copy_running(data_dir, images[-1])
             return await method(*arguments)
 
         return step
@@ -234,7 +235,7 @@ class AuditedJournal(Journal, version=2):
     """Its `restore` leaves the new attributes alone if the snapshot lacks them."""
 
     def __init__(self) -> None:
-        self.notes, self.counts = [], Dict[int, int]()
+        self.notes, self.counts, self.large = [], Dict[int, int](), [0] * 20_000
 
     def snapshot(self) -> dict[str, Any]:
         return {"total": self.total, "notes": self.notes, "counts": self.counts.snapshot()}
@@ -248,6 +249,7 @@ class AuditedJournal(Journal, version=2):
     @oarlock.upgrade(to=2)
     def audit(self) -> None:
         self.notes.append("audited")
+        self.large[0] += 1
         self.counts.set(len(self.counts.copy()), 1)
 
 
@@ -255,6 +257,7 @@ async def test_a_rehearsal_leaves_no_trace_in_what_an_old_snapshot_lacks(shops) 
     await shops.start("a", Journal)
     await shops.deploy("a", AuditedJournal)
     assert (shops["a"].machine.notes, shops["a"].machine.counts.copy()) == (["audited"], {0: 1})
+    assert shops["a"].machine.large[0] == 1
 
 
 @pytest.mark.parametrize("names", ["a", "abc"])

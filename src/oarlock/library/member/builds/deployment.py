@@ -113,7 +113,7 @@ class Deployment:
             self.switch.awaits_first_build,
         )
         if self._machine.captures is not None:
-            self._machine.captures.is_urgent = lambda: roster.stored_index < self._gate.custody.due
+            self._machine.captures.is_urgent = lambda: roster.stored_index < self._gate.due
         subscribe(runtime, Segment, self._tunnels.receive)
         subscribe(runtime, Acceptance, self._log_acceptance)
         runtime.startup.require_for_health(Step.BUILD, self._health_problem)
@@ -200,7 +200,7 @@ class Deployment:
     # ---- Handing the state over
 
     async def _write_snapshot(self) -> None:
-        machine, is_due = self._machine, self._roster.stored_index < self._gate.custody.due
+        machine, is_due = self._machine, self._roster.stored_index < self._gate.due
         is_possible = self._gate.may_snapshot and machine.applied_index >= machine.replay.last
         if is_due and is_possible and not self._runtime.is_faulty:
             try:

@@ -27,14 +27,11 @@ _ACCEPT = (
     "If that is impossible, `oarlock replica accept-build DATA_DIR` executes the latest commands again "
     "with the new build, which may change their effects"
 )
+_BEFORE_UPGRADE = ". They would run before its upgrades, so accept only a build that suits the earlier state"
 
 
 class Readiness:
-    """Judges the reports on one member.
-
-    Attributes:
-        was_ready: Whether the member has been healthy. It then stays so during a switch, while calls wait.
-    """
+    """Judges the reports on one member."""
 
     def __init__(self, roster: Roster) -> None:
         self._roster, self._runtime = roster, roster.runtime
@@ -42,16 +39,19 @@ class Readiness:
         self._served_at = self._clock()
         self._outage, self._log_at = "", math.inf
         self._logged_refusal = ""
-        self.was_ready = False
 
     def update(self) -> None:
         """Draw the conclusions from a `Roster.update`."""
         roster, runtime = self._roster, self._runtime
         if not (outage := self.outage()):
             self._served_at = self._clock()
-            if not self.was_ready and runtime.leader_id and runtime.startup.is_finished(Step.PROMOTION):
+            if (
+                not self._roster.was_ready
+                and runtime.leader_id
+                and runtime.startup.is_finished(Step.PROMOTION)
+            ):
                 is_current = roster.own.condition is Condition.CURRENT
-                self.was_ready = is_current if roster.is_in_force else not self._start_problem()
+                self._roster.was_ready = is_current if roster.is_in_force else not self._start_problem()
         self._log_if_lasting(outage if runtime.leader_id and not roster.is_in_force else "")
         if (refusal := self._own_refusal()) != self._logged_refusal:
             self._logged_refusal = refusal
@@ -73,13 +73,13 @@ class Readiness:
         """Return why the member is not healthy, as far as builds are concerned, or ""."""
         if self._roster.is_in_force:
             return ""
-        if self.was_ready:
+        if self._roster.was_ready:
             return self.outage() if self._is_outage_lasting else ""
         return self.outage() or self._start_problem() or "this member is still starting"
 
     def _start_problem(self) -> str:
         runtime, roster, build = self._runtime, self._roster, self._roster.gate.own
-        needs_state = rules.needs_state(runtime.configuration, build, roster.reports, roster.silent())
+        needs_state = rules.needs_state(runtime.configuration, roster.own, roster.reports, roster.silent())
         if (needs_state or roster.own.failure) and (refusal := self._own_refusal()):
             return refusal
         if needs_state:
@@ -106,7 +106,7 @@ class Readiness:
             # The members that a deployment has yet to reach are too old as well, which is no fault.
             alike = [other for other in reports if reports[other].identity.matches(each.identity)]
             if is_quorum(runtime.configuration, alike) or (
-                each.failure and build is not None and not self.was_ready
+                each.failure and build is not None and not self._roster.was_ready
             ):
                 version = max(other.version for other in reports.values())
                 return (
@@ -131,13 +131,14 @@ class Readiness:
         cause, build = "no running member has the state, so", describe(tenure.build)
         if silent := [name for member, name in existing.items() if member not in reports]:
             cause = f"the state may be on {' or '.join(silent)}, which is silent. Unless it returns,"
+        unmigrated = _BEFORE_UPGRADE if self._roster.gate.is_unmigrated else ""
         files = ""
         if any(each.build == tenure.build and not tenure.allows(each.identity) for each in reports.values()):
             files = ", with the source files and the version of Python that it had before"
         return (
             f"{cause} {build} has to run once more{files}: start it on "
             f"{existing.get(tenure.accepted_by, 'any member')}, and wait until all running members are "
-            f"healthy. Then stop it cleanly, so that it closes its replica. {_ACCEPT}"
+            f"healthy. Then stop it cleanly, so that it closes its replica. {_ACCEPT}{unmigrated}"
         )
 
     def outage(self) -> str:
@@ -199,7 +200,7 @@ class Readiness:
             in_force=gate.latest.build,
             members=self._members(),
             stands_by=not roster.is_in_force,
-            was_ready=self.was_ready,
+            was_ready=self._roster.was_ready,
             needed="" if awaited is None else awaited.build,
             outage=self.outage() if self._is_outage_lasting and not roster.is_in_force else "",
             unprotected=unprotected,

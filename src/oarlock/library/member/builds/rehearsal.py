@@ -24,7 +24,7 @@ class Rehearsal:
 
     def __init__(self, roster: Roster, machine: CheckedMachine) -> None:
         self._roster, self._runtime = roster, roster.runtime
-        self._machine, self._adapter, self._gate = machine, machine.adapter, machine.gate
+        self._adapter, self._gate = machine.adapter, machine.gate
 
     async def run(self) -> bool:
         """Return True if the upgrades succeed, or False if they cannot be tried at the moment.
@@ -35,7 +35,7 @@ class Rehearsal:
         runtime, adapter = self._runtime, self._adapter
         if not adapter.upgrades_up_to(adapter.code_version):
             return True
-        if self._gate.may_snapshot and (self._machine.executed_index or not self._can_rewind()):
+        if self._gate.may_snapshot and (self._gate.is_manual or not self._can_rewind()):
             await runtime.write_snapshot()
         is_busy = runtime.is_applying or runtime.fetching or self._roster.is_capturing
         if is_busy or runtime.halted is not None or self._gate.is_rehearsing or not self._can_rewind():

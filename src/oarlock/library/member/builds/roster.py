@@ -44,13 +44,14 @@ class Roster:
     Attributes:
         leaving: The members that this one is about to stop or to remove.
         servers: The members to which calls can be forwarded, possibly including this one.
+        was_ready: Whether the member has been healthy. It then stays so during a switch, while calls wait.
         is_stuck: Whether the latest attempt to write a snapshot for another build has failed.
         on_news: Called with the report of another member, if it has changed.
     """
 
     def __init__(self, table: PeerTable, machine: CheckedMachine, rollout: Rollout) -> None:
         self._rollout = rollout
-        self.is_stuck = False
+        self.is_stuck = self.was_ready = False
         self.runtime, self.gate, self._machine = table.runtime, machine.gate, machine
         self._clock = asyncio.get_running_loop().time
         self._started_at = self._clock()
@@ -120,7 +121,7 @@ class Roster:
 
     def _report(self) -> Report:
         runtime, gate = self.runtime, self.gate
-        is_due = self.stored_index < gate.custody.due
+        is_due = self.stored_index < gate.due
         return Report(
             gate.own.name,
             self._condition(),
@@ -136,6 +137,7 @@ class Roster:
             is_unmigrated=gate.is_unmigrated,
             failure=self._failure()[:_FAILURE_LENGTH_MAX].encode(errors="backslashreplace").decode(),
             is_stuck=is_due and self.is_stuck,
+            was_ready=self.was_ready,
             is_hasty=False,
         )
 

@@ -1,8 +1,8 @@
 """`Switch`: logs the tenures, and the upgrade with which the tenure of a new build begins.
 
 1. A majority has another build, so a member pauses the build in force, which writes a snapshot.
-2. The members with the new build load that snapshot, and rehearse their upgrades.
-3. The first that succeeds logs the tenure of its build, and then the upgrade, for which calls wait.
+2. The members with the new build load that snapshot, and one of them rehearses the upgrades.
+3. It logs the tenure of its build, and then the upgrade, for which calls wait.
 
 A member that fails at step 2 no longer counts for the majority, and so the build in force resumes.
 """
@@ -56,6 +56,8 @@ class Switch:
     async def advance(self) -> None:
         """Take the next step, if one is due. Raises `RequestError` or `StorageError`."""
         configuration, own, reports = self._runtime.configuration, self._roster.own, self._roster.reports
+        if self._gate.unreadable:
+            return await self._give_back()
         if own.condition is not Condition.CURRENT or own.tenure != self._gate.tenure:
             return
         if not own.tenure.number:
@@ -69,6 +71,14 @@ class Switch:
         elif rules.may_upgrade(configuration, own, reports, self._rehearsed_in):
             _log.info("switching to state machine version %d", own.code_version)
             await self._submit(self._gate.stamp(encode_switch(own.code_version)))
+
+    async def _give_back(self) -> None:  # compat-peer: 0.7
+        """Undo the switch that a member of 0.7 has logged for a build that cannot load the state."""
+        latest, reports = self._gate.latest, self._roster.reports
+        tenure = rules.next_tenure(self._runtime.configuration, latest, reports)
+        if latest.number and latest.allows(self._gate.own) and tenure and tenure.build != latest.build:
+            self._runtime.propose_while_halted(encode_tenure(tenure), _PROPOSAL_SECONDS)
+            await asyncio.sleep(_PROPOSAL_SECONDS)
 
     async def _submit(self, command: bytes) -> None:
         await self._runtime.submit(command, None, _PROPOSAL_SECONDS)
@@ -95,7 +105,8 @@ class Switch:
 
     async def _try_doubtful_snapshot(self) -> None:
         """Raise `StorageError` if snapshots fail, because a switch would then only stop the commands."""
-        if self._gate.is_in_force and (self._machine.snapshot_problem or self._machine.omissions):
+        is_writer = self._gate.is_in_force and self._gate.has_own_state
+        if is_writer and (self._machine.snapshot_problem or self._machine.omissions):
             await self._runtime.write_snapshot()
 
     async def _rehearse(self, tenure: Tenure) -> None:
