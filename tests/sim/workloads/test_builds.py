@@ -132,3 +132,12 @@ PLANTED = [
 def test_a_planted_bug_is_caught(mutation: Mutation, build: str, symptom: str, find_seed: FindSeed) -> None:
     with broken(mutation):
         find_seed(range(60), lambda seed: bool(re.search(symptom, deploy(build, seed).failure or "")))
+
+
+@pytest.mark.slow
+def test_the_first_queries_of_a_new_cluster_wait_for_its_upgrades() -> None:
+    workload = BuildsWorkload()
+    workload.deployer.builds = ["cents", "cents"]
+    plan = Plan(seed=2, parameters=replace(SMALL, clients=12, safety_seconds=0.5))
+    with quiet():
+        assert Simulation(plan, workload=workload).run().failure is None

@@ -216,6 +216,9 @@ class Router:
     async def read(self, here: Attempt[T], elsewhere: Attempt[T], timeout: float) -> T:
         """Make a request without effects on this member or on another, and again if that choice changes."""
         left, deadline = timeout, self._clock() + timeout
+        if not self._has_begun() and self._machine.upgrades_up_to(self._machine.code_version):
+            await self.wait_for_first_build(deadline)  # Even the initial state has to be migrated first.
+            left = deadline - self._clock()
         while left > 0:
             is_local, interrupt = self.is_local, asyncio.timeout(None)
             try:
