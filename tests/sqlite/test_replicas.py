@@ -20,6 +20,7 @@ import oarlock
 from oarlock.cli.replica.past import MemberPast
 from oarlock.library.member import safeguards
 from oarlock.server.processes import HOST, PortReservation
+from oarlock.storage.files import DiskUsage, RealFiles
 from tests.polling import PATIENCE, until, until_started
 from tests.settings import seed_or
 from tests.sqlite.members import Bank, IndexedBank, Script
@@ -270,6 +271,31 @@ async def test_a_member_replaces_a_deleted_snapshot_on_request_and_before_it_clo
         await step()
         assert [*(tmp_path / "a").glob("snapshots/*.snap")]
     assert await (await cluster.start(Bank, build="two")).query(Bank.last_id) == 1
+
+
+async def test_the_archive_only_makes_way_for_a_snapshot_that_then_fits(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def archived() -> int:
+        return sum(each.stat().st_size for each in tmp_path.glob("a/archive/*"))
+
+    def usage(*_: object) -> DiskUsage:
+        return DiskUsage(1 << 30, room - archived())
+
+    replica = await cluster.start(Script)
+    for sql in ("create table big (body)", "insert into big values (1)"):
+        await replica.submit(Script.run, [sql])
+        await replica.snapshot()
+    await replica.submit(Script.run, ["insert into big values (zeroblob(1000000))"])
+    before, room = archived(), 1_500_000
+    monkeypatch.setattr(shutil, "disk_usage", usage)
+    monkeypatch.setattr(RealFiles, "space", usage)
+    with pytest.raises(oarlock.StorageError, match="twice the database's size"):
+        await replica.snapshot()
+    assert archived() == before > 0
+    with closing(replica._access.frontend.machine.capture()) as capture:
+        room = capture.disk_bytes + before // 2
+    await replica.snapshot()
 
 
 class CountingBank(Bank):

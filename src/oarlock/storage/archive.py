@@ -182,6 +182,12 @@ class Archive:
             except OSError as error:
                 self._warn(f"cannot delete old files: {error.strerror}")
 
+    def trim_if_enough(self, needed: int) -> None:
+        """Like `trim`, but keep everything if the file would not fit even without the archive. Blocks."""
+        with suppress(OSError):  # The write finds out whether the disk has failed.
+            if needed <= self._files.space(self._data_dir).free + self.size:
+                self.trim(needed)
+
     def clear(self) -> bool:
         """Delete everything, because a write has found the disk full. Return whether that has freed space."""
         with self._lock:

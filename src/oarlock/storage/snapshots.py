@@ -213,10 +213,8 @@ class DiskSnapshots:
             self._publish(temporary, stored)
         except OSError as error:
             raise self._failure(error, temporary) from error
-        except Exception as error:
+        except Exception:
             self._discard(temporary)
-            if getattr(error.__cause__, "errno", None) in FULL and self._space is not None:
-                self._space.clear_archive()  # The state machine lacks the room for files of its own.
             raise
         finally:
             if self._space is not None:

@@ -307,6 +307,8 @@ class CheckedMachine:
         return self.adapter.backend.is_derived or not will_be_accepted
 
     def _chunks(self, capture: Capture) -> Iterator[bytes]:
+        if self.archive is not None and (needed := getattr(capture, "disk_bytes", 0)):
+            self.archive.trim_if_enough(needed)
         with self._noting_failure():
             yield from capture.chunks()
         self.snapshot_problem = ""
