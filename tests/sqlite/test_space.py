@@ -8,6 +8,7 @@ import shutil
 import sqlite3
 import subprocess
 import sys
+import time
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,7 @@ import pytest
 import oarlock
 from oarlock.machine import CaptureFailed
 from oarlock.machine.versions import encode_switch
-from oarlock.sqlite import rebuild
+from oarlock.sqlite import rebuild, space
 from tests.older_release import RELEASE, environment_of
 from tests.polling import PATIENCE
 from tests.sqlite.members import Bank, IndexedBank, Member, Script
@@ -142,6 +143,10 @@ def test_a_copy_with_other_rowids_is_not_used(
     assert member.run(*LOOK, DELETE) == member.run(*LOOK)
     assert caplog.text.count("would have other rowids") == 1
     assert len([*tmp_path.rglob("state.db")]) == 1
+    for seconds, attempts in ((61, 2), (122, 2), (182, 3)):
+        monkeypatch.setattr(space, "monotonic", lambda seconds=seconds: time.monotonic() + seconds)
+        member.run("select 1")
+        assert caplog.text.count("would have other rowids") == attempts
 
 
 IN_THE_RELEASE = """

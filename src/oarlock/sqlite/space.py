@@ -32,7 +32,8 @@ _STEP_PAGES = 64
 _LOOK_SECONDS = 0.005
 """How often to look at the disk. For each small batch, that would cost a third as much as its command."""
 _RETRY_SECONDS = 60.0
-"""The pause after a failure, which would otherwise be repeated for each batch."""
+"""The pause after a failure. It doubles, because commands wait for a rebuild, which may fail each time."""
+_RETRY_SECONDS_MAX = 3600.0
 
 
 class Space:
@@ -44,6 +45,7 @@ class Space:
         self._can_shrink = bool(self._read("auto_vacuum"))
         self._is_scarce = False
         self._retry_at = self._look_at = 0.0
+        self._pause = _RETRY_SECONDS
 
     def needs_attention(self) -> bool:
         """Whether it is worth calling `give_back` and `adapt_to_disk`."""
@@ -98,7 +100,8 @@ class Space:
         try:
             yield
         except (OSError, sqlite3.Error, DiskFailure) as error:
-            self._retry_at = monotonic() + _RETRY_SECONDS
+            self._retry_at = monotonic() + self._pause
+            self._pause = min(2 * self._pause, _RETRY_SECONDS_MAX)
             _log.warning(
                 "%s keeps its size for now, because it cannot shrink: %s. Check this disk for free space and "
                 "for errors",
