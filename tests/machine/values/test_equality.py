@@ -65,6 +65,19 @@ def test_the_value_may_be_in_a_set() -> None:
     assert_restored(declaring("NaN") + model("x: set[Odd]"), "Row(x={odd()})")
 
 
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        ("deque[Odd]", "deque([odd()])"),
+        ("deque[int]", "deque([1], 3)"),
+        ("OrderedDict[str, Odd]", "OrderedDict(a=odd())"),
+    ],
+)
+def test_the_collections_of_a_model_keep_their_details(annotation: str, value: str, machine: str) -> None:
+    source = "from collections import OrderedDict, deque" + declaring("its second pass")
+    assert_restored(source + model(f"x: {annotation}"), f"Row.model_construct(x={value})", machine)
+
+
 def test_other_times_keep_their_offsets_although_a_set_is_reordered() -> None:
     source = declaring("repeated hour") + model("x: Odd", name="Inner")
     source += data("x: Inner", "due: datetime", "seats: set[int]")
