@@ -18,12 +18,12 @@ from oarlock.library.member import listener, service
 from oarlock.library.remote import endpoints as endpoints_module
 from oarlock.library.remote.failures import Failure, known_to
 from oarlock.library.remote.messages import Query, Submit, WriteSnapshot
-from oarlock.machine import encode_call
+from oarlock.machine import encode_call, encode_close, encode_open
 from oarlock.tls.authority import Authority
 from oarlock.transport import parse_peer_url
 from tests.library.remote.office import Members, Office, Overdrawn
-from tests.polling import eventually
-from tests.setups.marks import executes, local_state, plain_only
+from tests.polling import PATIENCE, eventually
+from tests.setups.marks import executes, in_process, local_state, plain_only
 from tests.setups.setup import Setup
 
 pytestmark = pytest.mark.setups
@@ -250,7 +250,7 @@ async def test_requests_that_would_bypass_the_log_or_stop_the_members_are_reject
 
 
 @pytest.mark.slow
-@local_state  # A member that stands by cannot tell which sessions are open, and so applies no quota.
+@in_process
 async def test_connections_sessions_waits_and_versions_are_bounded(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -279,6 +279,24 @@ async def test_connections_sessions_waits_and_versions_are_bounded(
     monkeypatch.setattr(endpoints_module, "OLDEST_VERSION", 7)
     with pytest.raises(oarlock.UsageError, match="upgrade Oarlock on the older side"):
         await members.connect()
+
+
+@pytest.mark.slow
+@in_process
+async def test_an_expired_session_leaves_the_quota(members: Members, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listener, "SESSIONS_PER_CONNECTION_MAX", 1)
+    await members.start()
+    client = await members.connect()
+    await client._access.send(encode_open(1), PATIENCE)
+
+    async def opens() -> bool:
+        await client._access.send(encode_close(0), PATIENCE)  # Sessions only expire with a command.
+        try:
+            return bool(await client._access.send(encode_open(1), PATIENCE))
+        except oarlock.Busy:
+            return False
+
+    await eventually(opens)
 
 
 @pytest.mark.slow

@@ -23,6 +23,8 @@ from oarlock.library.config_files import Credentials
 from oarlock.library.consistency.replay import newest_snapshot
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.frontend import Frontend
+from oarlock.library.member.opened_sessions import OpenedSessions
+from oarlock.library.member.replies import Reply
 from oarlock.library.member.service import Connection, Service
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
@@ -127,6 +129,7 @@ class RemoteService(Service):
         self._per_host: Counter[_Host] = Counter()
         self._optional: dict[Connection, None] = {}
         self._sessions: dict[Connection | _Host, _Sessions] = {}
+        self._opened = OpenedSessions(frontend)
         self._opening = 0
         self._complained_at = -_COMPLAINT_SECONDS
         subscribe(frontend.runtime, Serving, self._learn)
@@ -162,9 +165,9 @@ class RemoteService(Service):
                 self._close_revoked()
                 self._announce()
                 self.broadcast(self._heartbeat())
-                exists = self.frontend.machine.has_session
+                self._opened.prune()
                 for host in [each for each in self._sessions if each not in self._per_host]:
-                    if isinstance(host, _Host) and not self._sessions[host].prune(exists):
+                    if isinstance(host, _Host) and not self._sessions[host].prune(self._opened.is_open):
                         del self._sessions[host]
                 await asyncio.sleep(HEARTBEAT_SECONDS)
 
@@ -274,6 +277,10 @@ class RemoteService(Service):
         self._backups[connection] = piece + 1, chunks
         return data
 
+    def start_command(self, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
+        self.frontend.start(call, data, timeout, reply)
+        self._opened.note(call)
+
     async def open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
         sessions = self.frontend.machine.session_count + self._opening
         if connection.optional and sessions >= OPTIONAL_SESSIONS_BELOW:
@@ -286,7 +293,7 @@ class RemoteService(Service):
         )
         for quota, who in zip(quotas, ("client", "host"), strict=True):
             full = len(quota.ids) + quota.opening >= quota.limit
-            if full and quota.prune(self.frontend.machine.has_session) >= quota.limit:
+            if full and quota.prune(self._opened.is_open) >= quota.limit:
                 raise Busy(
                     f"this {who} has {quota.limit} open sessions: close some, or wait until they expire"
                 )
@@ -300,8 +307,11 @@ class RemoteService(Service):
             self._opening -= 1
             for quota in quotas:
                 quota.opening -= 1
-                if not opening.cancelled() and opening.exception() is None:
-                    quota.ids.append(msgspec.msgpack.decode(opening.result()))
+            if not opening.cancelled() and opening.exception() is None:
+                id_ = msgspec.msgpack.decode(opening.result())
+                self._opened.add(id_, call)
+                for quota in quotas:
+                    quota.ids.append(id_)
 
         opening.add_done_callback(count)
         return await shielded(opening)
