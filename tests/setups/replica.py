@@ -18,7 +18,6 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from oarlock.library.replica import M, Replica
-from oarlock.runtime.startup import Step
 from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import comes_true, have_started
@@ -125,6 +124,5 @@ async def until_settled(members: Iterable[Any]) -> None:
 
 
 def _beside_canary(status: Status) -> Status:
-    """Leave out the startup steps that cannot finish while a member applies nothing."""
-    steps = tuple(step for step in status.starting if step != Step.CLASSES)
-    return replace(status, starting=steps, applied_index=status.commit_index)
+    """Do not expect a member that stands by to apply anything."""
+    return replace(status, applied_index=status.commit_index)

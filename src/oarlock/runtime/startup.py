@@ -35,7 +35,7 @@ class Step(StrEnum):
     VERSIONS = "versions"
     """Learn the release and the state machine version of each connected member, and switch if that is due."""
     CLASSES = "classes"
-    """Learn the class of each connected member, none of which may be halted."""
+    """Learn the class of each connected member, which has to run or to stand by."""
     FEATURE_LEVEL = "feature_level"
     """Commit the feature level and, after a restore, the epoch."""
     BUILD = "build"

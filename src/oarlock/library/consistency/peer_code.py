@@ -52,6 +52,8 @@ class CodeReport(msgspec.Struct, frozen=True, tag="code"):
     """The sender's `Code.sources`."""
     details: Code | None = None
     """The sender's code without its parameters, which is only sent to a member with other sources."""
+    stands_by: bool = False
+    """Whether the sender is only halted because another build is in force."""
 
 
 class PeerCode:
@@ -116,6 +118,7 @@ class PeerCode:
             schema,
             code.sources,
             details,
+            self._runtime.stands_by,
         )
 
     def _receive(self, sender: NodeId, report: CodeReport) -> None:
@@ -180,9 +183,12 @@ class PeerCode:
         return self._runtime.is_connected(member) and not (report is not None and report.halted)
 
     def _knows_all(self) -> bool:
-        """Return whether all connected members count as running, with a known class."""
+        """Return whether all connected members have a known class, and run or stand by."""
         connected = filter(self._runtime.is_connected, self._runtime.others)
-        return self.known and all(each in self._schemas and self._is_running(each) for each in connected)
+        return self.known and all(
+            each in self._schemas and (self._is_running(each) or self._reports[each].stands_by)
+            for each in connected
+        )
 
     async def wait(self, timeout: float) -> None:
         """Wait until `known`. Raises `RequestTimeout` or `Stopped`."""
