@@ -7,7 +7,7 @@ import pytest
 import oarlock
 from oarlock.machine import Command, MachineAdapter
 from oarlock.machine.backends.bytes import ChunkSource
-from oarlock.machine.built_in.tenure import Tenure, encode_tenure, stamped
+from oarlock.machine.built_in.tenure import Build, Tenure, encode_tenure, stamped
 from oarlock.machine.values.calls import decode_call
 
 ENABLE = b"\x92\xaeoarlock/enable\x91\x04"
@@ -67,6 +67,8 @@ def apply(adapter: MachineAdapter, log: list[bytes]) -> list[object]:
 
 def test_the_entries_keep_their_encoding() -> None:
     assert encode_tenure(Tenure(1, "A")) == FIRST
+    with_sources = FIRST.replace(b"\x94", b"\x96") + b"\x07\x91\x08"
+    assert encode_tenure(Tenure(1, "A", sources=7, commands=(8,))) == with_sources
     assert stamped(decode_call(PLAIN.replace(b"x", b"a")), 1)[1] == IN_FIRST
 
 
@@ -88,6 +90,6 @@ def test_a_stored_snapshot_has_the_tenure(kind) -> None:
 
 def test_a_replay_without_a_gate_refuses_the_command_of_another_build() -> None:
     adapter = MachineAdapter(Text())
-    adapter.may_execute = lambda index: adapter.extensions.tenure.allows("A")
+    adapter.may_execute = lambda index: adapter.extensions.tenure.allows(Build("A"))
     with pytest.raises(oarlock.IncompatibleCode, match="only the build 'B' may execute the entry at index 8"):
         apply(adapter, LOG)

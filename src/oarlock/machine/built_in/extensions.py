@@ -194,7 +194,7 @@ class Extensions(StateMachine):
             (self.level, self.epoch) if self.level >= Since.EPOCHS else ()
         )  # compat-level: 1
         if self.tenure.number:
-            newer += (self.tenure,)
+            newer += (self.tenure.stored(),)
         return [
             array_header(3 + len(newer)),
             *map(_encode, (self.locks.last_token, self.locks.semaphores)),

@@ -61,6 +61,11 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
         """Whether a command of the application has no effect if it is logged in this tenure."""
         return self.number > 0 and stamp != self.stamp
 
+    def stored(self) -> tuple[object, ...]:
+        """Return the fields to encode. Without source files, they are those of Oarlock 0.7."""
+        fields = msgspec.structs.astuple(self)
+        return fields if self.sources else fields[:-2]
+
     def continued(self, *, is_paused: bool) -> Tenure:
         """Return the next tenure of the same build."""
         return Tenure(self.number + 1, self.build, is_paused, sources=self.sources, commands=self.commands)
@@ -75,7 +80,7 @@ _decode_entry = msgspec.msgpack.Decoder(tuple[str, tuple[Tenure]]).decode
 
 def encode_tenure(tenure: Tenure) -> bytes:
     """Encode the command that begins a tenure."""
-    return msgspec.msgpack.encode((BEGIN_TENURE, (tenure,)))
+    return msgspec.msgpack.encode((BEGIN_TENURE, (tenure.stored(),)))
 
 
 def decode_tenure(command: bytes) -> Tenure:
