@@ -18,7 +18,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, DiskFailure, IncompatibleCode, UsageError
-from oarlock.machine.backends.base import Backend, Dispatch, Upgrades
+from oarlock.machine.backends.base import Backend, Dispatch, Pin, QueryInterrupted, Upgrades
 from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.clock import CommandClock, now
@@ -31,6 +31,7 @@ from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable
 from oarlock.machine.versions import SWITCH, NewerVersion, at_version, declared_by
 from oarlock.sqlite.capture import DatabaseCapture
+from oarlock.sqlite.pin import DatabasePin
 from oarlock.sqlite.schema import check_unedited, quoted
 from oarlock.sqlite.store import Store
 from oarlock.sqlite.upgrade_checksums import record_of, review
@@ -93,7 +94,16 @@ class SqliteBackend(Backend):
         self.store.close()
 
     def read(self, query: Callable[[], T]) -> T:
-        return self.store.copy.read(query)
+        return query() if self.store.pinned_here() else self.store.copy.read(query)
+
+    def interruptibly(self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
+        return self.store.copy.interruptibly(query, is_late)
+
+    def pin(self) -> Pin:
+        copy = self.store.copy
+        if self._is_busy or not copy.make_room_for_slow_query():
+            raise QueryInterrupted
+        return DatabasePin(self.store)
 
     def rows(self) -> dict[str, list[Any]]:
         """Return the rows of each table, in an order that depends only on their values."""

@@ -16,6 +16,7 @@ from typing import Any, Self, TypeVar
 from weakref import WeakSet
 
 from oarlock.errors import DiskFailure, UsageError
+from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.sqlite.rules import Rules
 from oarlock.sqlite.statements import Statement, dropped_by, examine, plain_parameters
 
@@ -96,6 +97,10 @@ def disk_failure(path: Path, error: BaseException) -> DiskFailure:
     return failure
 
 
+class _Interrupt(BaseException):
+    """Ends a query. It is no `Exception`, so that the query does not take it for an error of its SQL."""
+
+
 class Connection:
     """A connection with `Rules`, either for commands or for queries. One thread at a time may use it.
 
@@ -116,6 +121,8 @@ class Connection:
         self.dropped: set[tuple[str, str]] = set()
         self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
         self._rules = Rules()
+        self._should_stop: Callable[[], bool] | None = None
+        self._is_interrupted = False
         self.raw = connect(path)
         self._own_cursor = self.raw.cursor()
         self.raw.set_authorizer(self._rules.authorize)
@@ -140,6 +147,33 @@ class Connection:
         finally:
             self._rules.is_suspended = False
 
+    def freeze(self) -> None:
+        """Keep seeing the present state, whatever is committed meanwhile."""
+        self.run("begin")
+        self.run("pragma schema_version")  # A transaction only begins with its first read.
+
+    def interruptibly(self, query: Callable[[], T], should_stop: Callable[[], bool], steps: int) -> T:
+        """Run a query. If it is interrupted, raise `QueryInterrupted`, whatever it catches or returns.
+
+        Args:
+            should_stop: Is asked before each statement, and after every `steps` instructions of SQLite.
+        """
+        self._should_stop = should_stop
+        self.raw.set_progress_handler(should_stop, steps)
+        try:
+            return query()
+        finally:
+            self.raw.set_progress_handler(None, 0)
+            self._should_stop = None
+            if self._is_interrupted:
+                self._is_interrupted = False
+                raise QueryInterrupted from None
+
+    def interrupt(self) -> None:
+        """End `interruptibly` from another thread."""
+        self._is_interrupted = True
+        self.raw.interrupt()
+
     def execute(self, sql: str, parameters: Any, *, at_once: bool = False) -> Cursor:
         """Run a statement of the application. Its rows are read on demand, unless `at_once` is true."""
         statement = examine(sql)
@@ -163,6 +197,8 @@ class Connection:
             raise UsageError("give named parameters as a dict, or write ? for each of them")
         if statement.changes_schema:
             self._prepare_for_new_schema(statement)
+        if self._should_stop is not None and self._should_stop():
+            self._is_interrupted = True
         self.check()
         self._rules.error = None
         try:
@@ -192,6 +228,8 @@ class Connection:
         """Raise if the application has caught an error from which it cannot recover."""
         if self.failure is not None:
             raise self.failure
+        if self._is_interrupted:
+            raise _Interrupt
         if self.doom:
             raise UsageError(self.doom)
 
@@ -217,6 +255,9 @@ class Connection:
     def _examine(self, error: Exception) -> None:
         """Raise another exception if an error is a refusal, or is local to this member."""
         cause, self._rules.error = self._rules.error or error, None
+        if code_of(error) == sqlite3.SQLITE_INTERRUPT and not self._writes:
+            self._is_interrupted = True
+            raise _Interrupt from None
         if isinstance(cause, UsageError):
             raise cause from None
         if code_of(cause) == sqlite3.SQLITE_READONLY and not self._writes:

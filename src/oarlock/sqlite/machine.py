@@ -70,11 +70,11 @@ class Database:
             sqlite3.Error: The statement has failed, for example because it violates a constraint.
             UsageError: The statement would end the transaction, or could differ between members.
         """
-        return self._store.copy.execute(sql, parameters)
+        return (self._store.pinned_here() or self._store.copy).execute(sql, parameters)
 
     def executemany(self, sql: str, rows: Iterable[Parameters], /) -> Cursor:
         """Run an INSERT, UPDATE or DELETE once for each set of parameters."""
-        return self._store.copy.executemany(sql, rows)
+        return (self._store.pinned_here() or self._store.copy).executemany(sql, rows)
 
     if not TYPE_CHECKING:
 
@@ -172,7 +172,7 @@ class SqliteMachine(StateMachine, Transactional):
         label, copy = f"{type(self).__name__}.{name}", self.__store.existing
         if name in ("db", "schema"):
             raise UsageError(f"{label} cannot be assigned: Oarlock creates `db` from the class's `schema`")
-        if copy is not None and (copy.is_writing or copy.is_reading):
+        if self.__store.pinned_here() or (copy is not None and (copy.is_writing or copy.is_reading)):
             raise UsageError(f"a method cannot change {label}, {_ONLY_STATE}: keep the value in a table")
 
     def __prepare_for_unit_test(self) -> None:

@@ -14,7 +14,7 @@ import logging
 import shutil
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from time import monotonic  # `storm` replaces the attribute of the module.
 
@@ -25,6 +25,8 @@ _log = logging.getLogger("oarlock.sqlite")
 
 WAL_BYTES = 40 << 20
 """What SQLite's WAL file shrinks to after a large transaction."""
+_LONG_WAL_BYTES = 256 << 20
+"""From this size, no slow query begins until the running ones have ended."""
 _FREE_SHARE, _FREE_BYTES_MIN, _FREE_BYTES_MAX = 0.25, 1 << 20, 16 << 20
 """The share of a file that may be free, and its bounds. A table whose size varies reuses these pages."""
 _STEP_PAGES = 64
@@ -64,6 +66,16 @@ class Space:
         if is_scarce != self._is_scarce:
             self._writer.run(f"pragma main.secure_delete = {'fast' if is_scarce else 'on'}")
             self._is_scarce = is_scarce
+
+    def is_wal_long(self) -> bool:
+        with suppress(OSError):
+            return self._wal.stat().st_size > min(_LONG_WAL_BYTES, self._room())
+        return False
+
+    def is_wal_filling_disk(self) -> bool:
+        with suppress(OSError):
+            return self._wal.stat().st_size > self._room()
+        return False
 
     def give_back(self) -> None:
         """Shrink the file and its WAL, if that is worth it. Blocks."""

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import shutil
 import sqlite3
+import threading
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
 from oarlock.errors import Stopped, UsageError
 from oarlock.host.durability import sync, sync_directory
-from oarlock.sqlite.connection import disk_failure
+from oarlock.sqlite.connection import Connection, disk_failure
 from oarlock.sqlite.rebuild import rebuild
 from oarlock.sqlite.schema import check_unedited, statements_in
 from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
@@ -30,6 +31,7 @@ class Store:
 
     Attributes:
         existing: The working copy, if it has been created.
+        pinned: The connections of slow queries, by their thread.
         is_used: Whether a command, an upgrade or a snapshot may have changed the initial state.
         reverses_rows: Whether commands get rows in the opposite order where SQL promises none.
     """
@@ -37,6 +39,7 @@ class Store:
     def __init__(self, label: str, schema: str) -> None:
         self.label, self.schema = label, schema
         self.existing: WorkingCopy | None = None
+        self.pinned: dict[int, Connection] = {}
         self.is_used = self.reverses_rows = self._is_closed = self._has_member = False
         self._directory: Path | None = None
 
@@ -46,6 +49,10 @@ class Store:
         if self.existing is None:
             self.existing = self._create_initial()
         return self.existing
+
+    def pinned_here(self) -> Connection | None:
+        """Return the connection of the slow query that the calling thread runs, if it runs one."""
+        return self.pinned.get(threading.get_ident()) if self.pinned else None
 
     def check_directory(self, data_dir: Path) -> None:
         """Raise `IncompatibleCode` if a member has applied its log with another schema."""

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from oarlock.errors import DiskFailure, UsageError
+from oarlock.machine.backends.base import Pin
 from oarlock.sqlite.connection import ROWID_LIMIT, ROWID_TOO_HIGH, Connection, Cursor, code_of, disk_failure
 from oarlock.sqlite.migrations import rebuild_computed_indexes, run_upgrade
 from oarlock.sqlite.resources import Resources
@@ -39,6 +40,8 @@ PREFIX = "oarlock-sqlite-"
 """How the name of each directory with a disposable database begins."""
 _CHECKPOINT_PAGES = 8000
 """A checkpoint copies each changed page only once, so rare checkpoints do less work."""
+_QUERY_STEPS = 2000
+"""After how many of SQLite's instructions a query on the event loop looks at the clock: about 30 µs."""
 _RESET = f"replace into {PRIVATE}.oarlock_reset values ({{}})"
 """Sets last_insert_rowid() and changes(), which a restarted member would not remember."""
 
@@ -52,7 +55,8 @@ class WorkingCopy:
         has_member: Whether a member will close it. Otherwise, it is also deleted when the process exits.
 
     Attributes:
-        holds: The connections that keep an old state. Until they end, a checkpoint would only waste time.
+        holds: The connections of captures, which keep an old state.
+        slow_queries: The queries in threads, which do the same.
         failure: The local error after which the rows cannot be trusted.
 
     Raises:
@@ -61,6 +65,7 @@ class WorkingCopy:
 
     def __init__(self, parent: Path | None, fill: Callable[[Path], None], *, has_member: bool) -> None:
         self.holds: set[object] = set()
+        self.slow_queries: set[Pin] = set()
         self._has_checkpoints: bool | None = None
         self._writing, self._reading = threading.Lock(), threading.RLock()
         self._writing_thread: int | None = None
@@ -107,10 +112,16 @@ class WorkingCopy:
         """Whether the calling thread is inside a query."""
         return self._reading_thread == threading.get_ident()
 
+    @property
+    def _is_held(self) -> bool:
+        """Whether an old state is being read, so that a checkpoint would only waste time."""
+        return bool(self.holds or self.slow_queries)
+
     def reverse_unordered_rows(self) -> None:
         self._writer.run("pragma reverse_unordered_selects = on")
 
     def close(self) -> None:
+        self._stop_slow_queries()
         if self._writing_thread is not None:
             self._writer.failure = DiskFailure(f"{self.path}: the database was closed during a migration")
             self._writer.raw.interrupt()
@@ -126,13 +137,15 @@ class WorkingCopy:
             raise
 
     def give_space_back(self) -> None:
-        """Shrink the files, unless a capture still reads an old state. Blocks."""
+        """Shrink the files, unless something still reads an old state. Blocks."""
         if self.failure is None and not self._writer.raw.in_transaction:
             with self._writing:
                 if not self.space.needs_attention():
                     return
-                if not self.holds:
+                if not self._is_held:
                     self.space.give_back()
+                elif self.space.is_wal_filling_disk():
+                    self._stop_slow_queries()
                 self.space.adapt_to_disk()
 
     # ---- Statements and queries
@@ -159,11 +172,27 @@ class WorkingCopy:
                 return query()
             finally:
                 self._reading_thread = None
-                self._end_query()
+                self.end_query(self._reader)
 
-    def _end_query(self) -> None:
-        self._reader.close_cursors()
-        failure, self._reader.failure = self._reader.failure, None
+    def interruptibly(self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
+        return self._reader.interruptibly(query, is_late, _QUERY_STEPS)
+
+    def make_room_for_slow_query(self) -> bool:
+        """Return whether another one may begin. If they always overlapped, the WAL would grow for ever."""
+        if self.slow_queries:
+            return not self.space.is_wal_long()
+        if self.failure is None and not self.holds:
+            with self._writing:
+                self.space.give_back()
+        return True
+
+    def _stop_slow_queries(self) -> None:
+        for query in self.slow_queries.copy():
+            query.stop()
+
+    def end_query(self, reader: Connection) -> None:
+        reader.close_cursors()
+        failure, reader.failure = reader.failure, None
         if failure is not None:
             # A query that only lacks the room for a sort must not stop each member on which it is retried.
             if code_of(failure.__cause__ or failure) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_IOERR):
@@ -192,7 +221,7 @@ class WorkingCopy:
         writer = self._writer
         with self._writing:
             if writer.may_have_new_schema or not (self._is_batch and writer.raw.in_transaction):
-                self._prepare_for_transaction(allows_checkpoints=not self.holds)
+                self._prepare_for_transaction(allows_checkpoints=not self._is_held)
                 if not (self._is_batch and self._may_share):
                     return self._in_transaction(method, arguments)
                 writer.run("begin")
@@ -285,8 +314,7 @@ class WorkingCopy:
     def frozen_for_queries(self) -> Iterator[None]:
         """Let queries see the present state, whatever is committed meanwhile."""
         with self._reading:
-            self._reader.run("begin")
-            self._reader.run("pragma schema_version")  # A transaction only begins with its first read.
+            self._reader.freeze()
         try:
             yield
         finally:

@@ -14,6 +14,7 @@ from oarlock.library.member.reads import Reads
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.remote.messages import Result
 from oarlock.library.results import TooLarge
+from oarlock.machine.backends.base import QueryInterrupted
 
 
 class Queries:
@@ -24,18 +25,23 @@ class Queries:
 
     def __init__(self, reads: Reads) -> None:
         self._reads = reads
+        self._clock = asyncio.get_running_loop().time
         self._turn = asyncio.Lock()
         self._queued: dict[bytes, int] = {}
         """How many callers have their turn or wait for it, by their call."""
         self._long: set[str] = set()
-        """The queries whose latest result was long, which `result_now` would only run in vain."""
+        """The queries whose latest result was long or slow, which `result_now` would only run in vain."""
 
     def result_now(self, query: PreparedQuery, max_staleness: float, with_age: bool) -> Result | None:
         """Do the same as `result_of`, but return None if that would have to wait."""
         reads = self._reads
         if self._long and query.prefix + query.name in self._long:
             return None
-        draft, due = reads.read_until(query.run, max_staleness)
+        try:
+            draft, due = reads.read_until(query.run, max_staleness)
+        except QueryInterrupted:
+            self._long.add(query.prefix + query.name)
+            return None
         if type(draft) is not bytes:
             self._note_long(query, draft)
             return None
@@ -63,6 +69,7 @@ class Queries:
             with_age: Whether to report `Result.age`.
         """
         reads, run, draft = self._reads, query.run, None
+        deadline = self._clock() + timeout
         if not self._queued or query.call not in self._queued:  # Hashing a large call takes time.
             draft = await reads.read_current(run, timeout, max_staleness)
             if type(draft) is bytes:
@@ -71,17 +78,20 @@ class Queries:
             self._note_long(query, draft)
             if self._queued or not _is_set(writable):
                 draft = None  # It would use memory while this caller waits.
-        async with self._in_turn(query.call, timeout, writable):
+        async with self._in_turn(query.call, self._left(deadline), writable):
             position = self._position(with_age)
             while not isinstance(draft, bytes | TooLarge):
                 if draft is None:
-                    draft = await reads.read_current(run, timeout, max_staleness)
+                    draft = await reads.read_current(run, self._left(deadline), max_staleness)
                     position = self._position(with_age)
                 else:
                     draft, run = await draft.encode(), partial(query.run, in_slices=False)
         if isinstance(draft, TooLarge):
             raise _refusal(query)
         return Result(draft, *position)
+
+    def _left(self, deadline: float) -> float:
+        return max(round(deadline - self._clock(), 2), 0.001)
 
     def _position(self, with_age: bool) -> tuple[int, float | None]:
         """Return the log index and the age of the state that a query has just read."""

@@ -22,9 +22,11 @@ from oarlock.library.changes import StateChange, change_since
 from oarlock.library.connections import disconnected_peers, secret_mismatch
 from oarlock.library.consistency.code_rules import obstacle_of
 from oarlock.library.member.builds.router import Router
+from oarlock.library.member.slow_queries import SlowQueries
 from oarlock.library.methods import Methods
 from oarlock.library.remote.messages import ROLLED_BACK
 from oarlock.machine import MachineAdapter, encode_close
+from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.clock import QueryClock
 from oarlock.runtime.reads import OnReady
 from oarlock.runtime.runtime import Runtime
@@ -56,7 +58,9 @@ class Reads:
         self.methods = Methods(machine)
         self._trusted = trusted
         self._loop = asyncio.get_running_loop()
-        self._valid_until = math.inf
+        self._slow = SlowQueries(machine, runtime._clock, self.check_readable)
+        self._valid_until: float | None = math.inf
+        """When the latest result expires; None for that of a slow query, which commands have overtaken."""
         self._suspended = suspended()
         """The length of all suspends before the latest read index, which the runtime's clock omits."""
         self.cacheable = True
@@ -84,7 +88,9 @@ class Reads:
     @property
     def age(self) -> float | None:
         """For how many seconds the latest result of `read_current` may have missed commands or expiries."""
-        return max(self.runtime.staleness, self.time - self._valid_until) if self.cacheable else None
+        if self._valid_until is None or not self.cacheable:
+            return None
+        return max(self.runtime.staleness, self.time - self._valid_until)
 
     async def tick(self, timeout: float | None = None) -> None:
         """Advance the cluster time, which queries read. Concurrent callers share one log entry."""
@@ -216,33 +222,50 @@ class Reads:
         self.check_readable()
         return self.machine.read(query, clock)
 
-    def peek(self, query: Callable[[], T]) -> T:
+    def read_briefly(self, query: Callable[[], T], clock: QueryClock) -> T:
+        """Like `read`, but raise `QueryInterrupted` if the query belongs in a thread."""
+        self.check_readable()
+        if self.machine.backend.has_transactions:
+            query = partial(self._slow.attempt, query)
+        return self.machine.read(query, clock)
+
+    def peek(self, query: Callable[[], T], *, briefly: bool = False) -> T:
         """Run a query at once. Raises `Busy` if the state lacks what this member's callers may have seen."""
         # A forwarded call can return before this member has reached the entry at which it stands by.
         is_behind = self.index > self.machine.applied_index and not self.runtime.is_faulty
         if is_behind or self.runtime.stands_by:
             raise with_code(Busy(_OUTDATED), "other_build")
         # A peek cannot wait for a tick, so it judges deadlines by this member's estimate of the time.
-        return self.read(query, QueryClock(self.time))
+        return (self.read_briefly if briefly else self.read)(query, QueryClock(self.time))
 
     async def read_current(self, query: Callable[[], T], timeout: float, max_staleness: float = 0.0) -> T:
         """Run a query after `barrier`. If a deadline may have passed, first advance the cluster time."""
-        called = None
-        while True:
-            result, due = self.read_until(query, max_staleness)
-            if due == math.inf:
-                return result
-            called = self.time if called is None else min(called, self.time)  # a tick corrects the estimate
-            if due > called:
-                return result
-            try:
-                await self._tick_for_read(timeout)
-            except Busy:  # Reads continue while the disk is full, or a link is slow.
-                return self.read(query, QueryClock(self.machine.time))
+        called = math.inf
+        try:
+            while True:
+                result, due = self.read_until(query, max_staleness)
+                if due == math.inf:
+                    return result
+                called = min(called, self.time)  # A tick corrects the estimate.
+                if due > called:
+                    return result
+                try:
+                    await self._tick_for_read(timeout)
+                except Busy:  # Reads continue while the disk is full, or a link is slow.
+                    return self.read_briefly(query, QueryClock(self.machine.time))
+        except QueryInterrupted:
+            pass
+        return await self.read_slowly(query, timeout)
+
+    async def read_slowly(self, query: Callable[[], T], timeout: float) -> T:
+        """Run a query that was interrupted. It needs no tick, because nothing in a database expires."""
+        result = await self._slow.run(query, timeout)
+        self._valid_until = None
+        return result
 
     def read_until(self, query: Callable[[], T], max_staleness: float) -> tuple[T, float]:
-        """Run a query, and return its result with the cluster time from which it would need a tick."""
-        result = self.read(query, clock := QueryClock(self.machine.time))
+        """Return the result of `read_briefly`, and the cluster time from which it would need a tick."""
+        result = self.read_briefly(query, clock := QueryClock(self.machine.time))
         self._valid_until = min(clock.valid_until, self.machine.extensions.next_expiry)
         return result, self._valid_until + max_staleness
 

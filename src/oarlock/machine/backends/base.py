@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
@@ -24,6 +24,23 @@ Upgrades = Sequence[tuple[int, Callable[[], Any]]]
 """Upgrade methods in the order in which they run, each with its version."""
 
 
+class QueryInterrupted(Exception):
+    """A query on a database has no result yet, and may be run again. No caller gets this exception."""
+
+
+class Pin(Protocol):
+    """Keeps one state of a database for one query, while commands continue."""
+
+    def read(self, query: Callable[[], T]) -> T:
+        """Run the query, in any thread. Raises `QueryInterrupted` after `stop`."""
+
+    def stop(self) -> None:
+        """Interrupt the query, from any thread. The backend does so, too, if it cannot keep the state."""
+
+    def close(self) -> None:
+        """Release the state, once `read` has ended."""
+
+
 class Backend(ABC):
     """Holds an application's state: executes its commands, and captures, restores and checksums it.
 
@@ -35,7 +52,8 @@ class Backend(ABC):
             `TakesLong`, and the command is then dispatched again.
         may_take_long: Whether `apply` may raise `TakesLong`.
         has_transactions: Whether the state is a database, in which a failed command leaves no changes.
-            Commands then run through `transact`, and upgrades through `migrate`.
+            Commands then run through `transact`, and upgrades through `migrate`. Queries can use
+            `interruptibly` and `pin`.
         engine: The name and version of what executes the commands besides Python, or "".
         is_derived: Whether `snapshot` and `restore` are derived from annotations.
         has_anchors: Whether a cache or a helper refers to an object of the state.
@@ -114,6 +132,14 @@ class Backend(ABC):
     def read(self, query: Callable[[], T]) -> T:
         """Run a query."""
         return query()
+
+    def interruptibly(self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
+        """Inside `read`, run a query, and ask `is_late` now and then whether to raise `QueryInterrupted`."""
+        raise NotImplementedError
+
+    def pin(self) -> Pin:
+        """Keep the applied state for a slow query. Raises `QueryInterrupted` if that has to wait."""
+        raise NotImplementedError
 
     @abstractmethod
     def capture(

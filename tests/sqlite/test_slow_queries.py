@@ -1,0 +1,172 @@
+"""A slow query holds up no write, and ends when its caller gives up."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, closing, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock.library.member import slow_queries
+from oarlock.machine.backends.base import QueryInterrupted
+from oarlock.machine.ports import TakesLong
+from oarlock.machine.versions import encode_switch
+from oarlock.sqlite import space
+from tests.polling import PATIENCE, until
+from tests.sqlite.members import Bank, IndexedBank, Member
+from tests.sqlite.test_replicas import Cluster
+from tests.sqlite.test_space import leave_free
+
+ENDLESS = "with n (i) as (select 1 union all select i + 1 from n limit 1e9) select count(*) from n"
+may_finish = threading.Event()
+
+
+class Reports(Bank):
+    @oarlock.query
+    def endless(self) -> int:
+        with suppress(BaseException):
+            self.db.execute(ENDLESS)
+        return -1
+
+    @oarlock.query
+    def report(self) -> tuple[int, int]:
+        """Read the last ID before and after `may_finish`, which only a thread lives to see."""
+        first = self.last_id()
+        if threading.current_thread().name != "oarlock-query":
+            self.endless()
+        else:
+            assert may_finish.wait(PATIENCE)
+        return first, self.last_id()
+
+
+def running() -> int:
+    return sum(each.name == "oarlock-query" for each in threading.enumerate())
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+    may_finish.clear()
+    async with AsyncExitStack() as stack:
+        yield Cluster(tmp_path, stack)
+    may_finish.set()
+    await until(lambda: not running())
+
+
+@pytest.fixture(params=["local", "remote", "local with a build", "remote with a build"])
+async def caller(request: pytest.FixtureRequest, cluster: Cluster) -> AsyncIterator[Any]:
+    options = {"build": "one"} if "build" in request.param else {}
+    replica = await cluster.start(Reports, serve=cluster.urls["clients"], **options)
+    await replica.wait_for_leader()
+    if "local" in request.param:
+        yield replica
+    else:
+        async with oarlock.connect(Reports, cluster.urls["clients"], request_timeout=PATIENCE) as client:
+            await client.wait_for_leader()
+            yield client
+
+
+async def begin(call: Any) -> asyncio.Future[Any]:
+    await until(lambda: not running())
+    task = asyncio.ensure_future(call)
+    await until(running)
+    return task
+
+
+async def test_it_sees_one_state_while_writes_continue_and_is_not_cached(caller: Any) -> None:
+    stale = caller.stale(PATIENCE)
+    report = await begin(stale.query(Reports.report))
+    assert await caller.submit(Bank.transfer, "ann", "bob", 1) == await caller.query(Bank.last_id) == 1
+    may_finish.set()
+    assert await report == (0, 0)
+    assert await stale.query(Reports.report) == (1, 1)
+
+
+async def test_it_ends_at_its_timeout_whatever_it_catches(caller: Any) -> None:
+    with pytest.raises(oarlock.RequestTimeout):
+        await caller.within(0.1).query(Reports.endless)
+    await until(lambda: not running())
+
+
+async def test_their_number_is_bounded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slow_queries, "PENDING_MAX", 6)
+    replica = await cluster.start(Reports)
+    reports = [asyncio.ensure_future(replica.query(Reports.report)) for _ in range(7)]
+    with pytest.raises(oarlock.Busy, match="6 slow queries"):
+        await reports.pop()
+    assert running() == slow_queries.THREADS_MAX
+    assert await replica.query(Bank.last_id) == 0
+    may_finish.set()
+    assert await asyncio.gather(*reports) == [(0, 0)] * 6
+
+
+async def test_it_ends_with_its_member(cluster: Cluster) -> None:
+    replica = await cluster.start(Reports)
+    endless = await begin(replica.query(Reports.endless))
+    await replica.close()
+    with pytest.raises(oarlock.Stopped):
+        await endless
+
+
+def test_many_quick_statements_are_interrupted_too() -> None:
+    member, looks = Member(Bank()), iter(range(100))
+    backend = member.adapter.backend
+
+    def query() -> None:
+        for number in range(100):
+            with suppress(Exception):
+                member.machine.db.execute(f"select {number}")
+
+    with pytest.raises(QueryInterrupted):
+        backend.read(lambda: backend.interruptibly(query, lambda: next(looks) == 5))
+    assert next(looks) == 6
+    assert member.machine.last_id() == 0
+
+
+def test_a_replaced_database_gives_no_result() -> None:
+    member = Member(Bank())
+    with closing(member.adapter.backend.pin()) as pin:
+        member.load(member.snapshot())
+        with pytest.raises(QueryInterrupted):
+            pin.read(member.machine.last_id)
+
+
+async def test_it_does_not_see_a_running_upgrade() -> None:
+    member = Member(IndexedBank())
+    with closing(member.adapter.backend.pin()) as pin:
+        with pytest.raises(TakesLong) as long:
+            member.adapter.apply(*member.entries(encode_switch(2)))
+        with pytest.raises(QueryInterrupted):
+            member.adapter.backend.pin()
+        await long.value.beside(asyncio.to_thread)
+        assert len(pin.read(lambda: member.machine.db.execute("select * from audit").description)) == 5
+
+
+def test_it_cannot_change_the_state() -> None:
+    member = Member(Bank())
+    with closing(member.adapter.backend.pin()) as pin:
+        with pytest.raises(oarlock.UsageError, match="only a command"):
+            pin.read(lambda: member.machine.db.execute("delete from accounts"))
+        with pytest.raises(oarlock.UsageError, match="cannot change"):
+            pin.read(lambda: setattr(member.machine, "count", 1))
+
+
+def test_they_do_not_fill_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("_LONG_WAL_BYTES", "WAL_BYTES"):
+        monkeypatch.setattr(space, name, 500_000)
+    monkeypatch.setattr(space, "_LOOK_SECONDS", 0)
+    member = Member(Bank())
+    backend = member.adapter.backend
+    with closing(backend.pin()):
+        member.submit(Bank.transfer, "ann", "bob", 1, "x" * 600_000)
+        with pytest.raises(QueryInterrupted):
+            backend.pin()
+    with closing(backend.pin()), closing(backend.pin()) as pin:
+        leave_free(monkeypatch, 1000)
+        member.submit(Bank.transfer, "ann", "bob", 1)
+        with pytest.raises(QueryInterrupted):
+            pin.read(member.machine.last_id)
