@@ -14,6 +14,7 @@ import pytest
 import oarlock
 from oarlock import CommandFailed, DiskFailure, UsageError
 from oarlock.machine.clock import QueryClock
+from oarlock.sqlite import written_tables
 from tests.settings import seed_or
 from tests.sqlite.members import Member, RollingScript, Script, SharingScript
 
@@ -218,6 +219,56 @@ def test_a_drop_does_not_depend_on_unfinished_cursors() -> None:
 
     (machine := Dropping()).drop()
     assert machine.select("select 1 from sqlite_schema where name = 'notes'") == []
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "update LOW set id = (select n from wanted)",
+        "update or fail low set id = (select n from wanted)",
+        "insert into low values (1) on conflict do update set id = (select n from wanted)",
+        "insert into entrance select n from wanted",
+        "delete from entrance",
+        "update keys set key = (select n from wanted)",
+        "update entrance set n = (select n from wanted)",
+    ],
+)
+def test_a_high_rowid_is_found_however_a_cached_statement_stores_it(
+    sql: str, is_forgotten: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = Member(SharingScript())
+    if is_forgotten:
+        monkeypatch.setattr(written_tables, "CACHED_STATEMENTS", 1)
+    member.run(
+        "create table wanted as select 1 as n",
+        "create table Low (id integer primary key)",
+        "create table keys (key primary key) without rowid",
+        "create table follower (id integer primary key references keys on update cascade)",
+        "create view entrance as select 1 as n",
+        "create trigger a instead of insert on entrance begin replace into low values (new.n); end",
+        "create trigger b instead of delete on entrance begin replace into low select n from wanted; end",
+        "create trigger c instead of update on entrance begin "
+        "insert into children (id) values (new.n); delete from children; end",
+        *(f"insert into {name} values (1)" for name in ("low", "keys", "follower")),
+    )
+    member.run(sql)
+    if "or fail" in sql:
+        member.run("insert into low values (2)")
+    member.run(f"update wanted set n = {2**63 - 2}")
+    with pytest.raises(CommandFailed, match="at random"):
+        member.run(sql, catches=True)
+
+
+def test_a_command_probes_only_the_tables_that_it_writes(member: Member) -> None:
+    member.run("create table untouched (a)")
+    member.run(ANN)
+    seen: list[str] = []
+    member.adapter.backend.store.copy._writer.raw.set_trace_callback(seen.append)
+    for _ in range(2):
+        member.run("select 1", "update parents set name = 'x'")
+    assert '"parents"' in "".join(seen)
+    assert "untouched" not in "".join(seen)
 
 
 def test_an_exhausted_counter_is_no_full_disk(member: Member) -> None:

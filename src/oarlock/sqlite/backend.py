@@ -8,10 +8,11 @@ from __future__ import annotations
 import logging
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import nullcontext
 from contextvars import copy_context
+from functools import partial
 from itertools import chain
 from pathlib import Path
+from time import monotonic  # `storm` replaces the attribute of the module.
 from typing import Any, TypeVar
 
 import msgspec
@@ -120,34 +121,49 @@ class SqliteBackend(Backend):
     # ---- Commands and upgrades
 
     def apply(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        def dispatch_batch(batch: Sequence[Command], index: int) -> list[Any]:
-            with self.store.copy.batch() if len(batch) > 1 else nullcontext():
-                return dispatch(batch, index)
-
-        return run_steps(self._steps(dispatch_batch, commands, applied_index))
+        self.check_storage()
+        if commands and not self.store.is_used:
+            self.store.mark_used()
+        for command in commands:
+            if _is_switch(command):
+                return run_steps(self._steps(dispatch, commands, applied_index))
+        return self._finish(dispatch, commands, applied_index, [])
 
     def _steps(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> Steps:
-        self.check_storage()
-        if commands:
-            self.store.mark_used()
         results: list[Any] = []
         self._is_busy = True
         for place, command in enumerate(commands):
-            if command.data[1 : 1 + len(_SWITCH_NAME)] == _SWITCH_NAME:  # An array's header comes first.
-                results += dispatch(commands[len(results) : place], 0)
+            if _is_switch(command):
+                with self.store.copy.batch():
+                    results += dispatch(commands[len(results) : place], 0)
                 results += yield from self._switch(dispatch, command)
+        try:
+            return self._finish(dispatch, commands[len(results) :], applied_index, results)
+        except TakesLong as long:
+            return (yield long)
+
+    def _finish(
+        self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int, results: list[Any]
+    ) -> list[Any]:
+        """Apply the commands after a batch's last switch, and add their results. Raises `TakesLong`."""
+        copy, began = self.store.copy, monotonic()
         self._is_busy = False
-        results += dispatch(commands[len(results) :], applied_index)
-        self.store.copy.give_space_back()
-        if self.store.copy.space.is_rebuild_due():
-            yield TakesLong(self._rebuild)
+        if len(commands) > 1:
+            with copy.batch():
+                results += dispatch(commands, applied_index)
+        else:
+            results += dispatch(commands, applied_index)
+        if copy.space.note_batch(began):
+            copy.give_space_back()
+            if copy.space.is_rebuild_due():
+                raise TakesLong(partial(self._rebuild, results))
         return results
 
-    async def _rebuild(self, in_thread: InThread) -> list[Any]:  # compat-data: 0.7
+    async def _rebuild(self, results: list[Any], in_thread: InThread) -> list[Any]:  # compat-data: 0.7
         self._is_busy = True
         self.store.replace(await in_thread(self.store.rebuilt, self.store.copy))
         self._is_busy = False
-        return []
+        return results
 
     def _switch(self, dispatch: Dispatch, command: Command) -> Steps:
         self._has_migrated = False
@@ -280,6 +296,10 @@ class SqliteBackend(Backend):
                 "another Python: if you have not touched it, there is nothing to do",
                 function.__qualname__,
             )
+
+
+def _is_switch(command: Command) -> bool:
+    return command.data[1 : 1 + len(_SWITCH_NAME)] == _SWITCH_NAME  # An array's header comes first.
 
 
 def _split(chunks: Iterator[bytes]) -> tuple[_Head, Iterator[bytes]]:

@@ -10,15 +10,17 @@ import os
 import sqlite3
 from collections.abc import Callable, Iterable
 from contextlib import closing
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any, Self, TypeVar
-from weakref import WeakSet
+from weakref import ref
 
 from oarlock.errors import DiskFailure, UsageError
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.sqlite.rules import Rules
 from oarlock.sqlite.statements import Statement, dropped_by, examine, plain_parameters
+from oarlock.sqlite.written_tables import CACHED_STATEMENTS, WrittenTables
 
 T = TypeVar("T")
 
@@ -60,7 +62,9 @@ _CACHE_KIB = 16 << 10
 
 def connect(path: Path) -> sqlite3.Connection:
     """Open a database that SQLite never syncs, with the same settings on every build of SQLite."""
-    connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+    connection = sqlite3.connect(
+        path, isolation_level=None, check_same_thread=False, cached_statements=CACHED_STATEMENTS
+    )
     try:
         connection.executescript(f"""
             pragma synchronous = off;
@@ -110,6 +114,7 @@ class Connection:
         is_migrating: Whether the statements are those of the schema or of an upgrade.
         may_have_new_schema: Is set by each CREATE, ALTER and DROP.
         dropped: The kinds and names of what an upgrade has dropped explicitly, in lower case.
+        written: The tables that the running command has written.
     """
 
     def __init__(self, path: Path, *, writes: bool) -> None:
@@ -119,8 +124,10 @@ class Connection:
         self.is_migrating = False
         self.may_have_new_schema = True
         self.dropped: set[tuple[str, str]] = set()
-        self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
-        self._rules = Rules()
+        self._cursors: set[ref[sqlite3.Cursor]] = set()
+        """The unfinished statements. A `WeakSet` would slow down a small query."""
+        self.written = WrittenTables()
+        self._rules = Rules(self.written if writes else None)
         self._should_stop: Callable[[], bool] | None = None
         self._is_interrupted = False
         self.raw = connect(path)
@@ -181,8 +188,8 @@ class Connection:
         if cursor.description is not None and not statement.has_returning:
             if at_once:
                 return Cursor(self._fetch_all(cursor), cursor.description)
-            self._cursors.add(cursor)
-            return Cursor(iter(lambda: self._fetch(cursor.fetchone), None), cursor.description)
+            self._cursors.add(ref(cursor, self._cursors.discard))
+            return Cursor(iter(partial(self._fetch, cursor.fetchone), None), cursor.description)
         # An unfinished write would prevent the savepoint of a nested command.
         rows = self._fetch_all(cursor) if statement.has_returning else ()
         count = self.run("select changes()")[0][0] if statement.verb == "with" else cursor.rowcount
@@ -207,6 +214,9 @@ class Connection:
             self._note_rollback(error, on_conflict=statement.rolls_back)
             self._examine(error)
             raise
+        finally:
+            if self._writes:
+                self.written.note_statement(statement.sql)
         if (cursor.lastrowid or 0) >= ROWID_LIMIT:
             self.doom = ROWID_TOO_HIGH
             self.check()
@@ -271,8 +281,11 @@ class Connection:
 
     def close_cursors(self) -> None:
         """End the unfinished statements, which would keep this connection at an old state."""
-        while self._cursors:
-            self._cursors.pop().close()
+        if self._cursors:
+            for each in self._cursors.copy():
+                if (cursor := each()) is not None:
+                    cursor.close()
+            self._cursors.clear()
 
     def close(self) -> None:
         self.raw.close()

@@ -8,6 +8,7 @@ from functools import cache, partial
 from typing import Any
 
 from oarlock.errors import UsageError
+from oarlock.sqlite.written_tables import WrittenTables
 
 PRIVATE = "oarlock"
 """The name of an attached database that only Oarlock uses."""
@@ -66,7 +67,8 @@ class Rules:
         error: Why a callback has failed. `sqlite3` reports only that one has.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, written: WrittenTables | None) -> None:
+        self._written = written
         self.is_suspended = False
         self.error: BaseException | None = None
         self._calendar: sqlite3.Connection | None = None
@@ -75,7 +77,11 @@ class Rules:
     def authorize(
         self, action: int, name: str | None, _: str | None, database: str | None, __: object
     ) -> int:
-        if self.is_suspended or not (objection := _objection(action, name or "", database)):
+        if self.is_suspended:
+            return sqlite3.SQLITE_OK
+        if self._written is not None:
+            self._written.note_action(action, name or "")
+        if not (objection := _objection(action, name or "", database)):
             return sqlite3.SQLITE_OK
         self.error = self.error or UsageError(objection)
         return sqlite3.SQLITE_DENY

@@ -31,8 +31,9 @@ _FREE_SHARE, _FREE_BYTES_MIN, _FREE_BYTES_MAX = 0.25, 1 << 20, 16 << 20
 """The share of a file that may be free, and its bounds. A table whose size varies reuses these pages."""
 _STEP_PAGES = 64
 """How many pages one transaction moves if the disk has no room to move all of them."""
-_LOOK_SECONDS = 0.005
-"""How often to look at the disk. For each small batch, that would cost a third as much as its command."""
+_LOOK_SECONDS, _LOOK_CHANGES, _LONG_BATCH_SECONDS = 0.1, 500, 0.001
+"""When to look at the files: after this time, this many changed rows, or a batch that took so long. A look
+costs as much as a small command, which cannot free many pages."""
 _RETRY_SECONDS = 60.0
 """The pause after a failure. It doubles, because commands wait for a rebuild, which may fail each time."""
 _RETRY_SECONDS_MAX = 3600.0
@@ -48,24 +49,29 @@ class Space:
         self._is_scarce = False
         self._retry_at = self._look_at = 0.0
         self._pause = _RETRY_SECONDS
+        self._look_at_changes = 0
 
-    def needs_attention(self) -> bool:
-        """Whether it is worth calling `give_back` and `adapt_to_disk`."""
-        return monotonic() >= self._look_at or (self._can_shrink and self._excess(_FREE_BYTES_MAX) > 0)
+    def note_batch(self, began: float) -> bool:
+        """Return whether to look at the files, after a batch that began at a `monotonic` time."""
+        now, changes = monotonic(), self._writer.raw.total_changes
+        is_large = now - began >= _LONG_BATCH_SECONDS or self._writer.may_have_new_schema
+        if is_large or self._is_scarce or now >= self._look_at or changes >= self._look_at_changes:
+            self._look_at, self._look_at_changes = now + _LOOK_SECONDS, changes + _LOOK_CHANGES
+            return True
+        return False
 
     def adapt_to_disk(self) -> None:
         """Overwrite the pages of deleted rows only if the disk has room for that.
 
         The zeros go through the WAL, so the very command that frees space could fill every member's disk.
         """
-        self._look_at = monotonic() + _LOOK_SECONDS
         try:
             is_scarce = self._room() < 2 * self._path.stat().st_size + 2 * WAL_BYTES
         except OSError:
             return  # The next command finds out whether the disk has failed.
         if is_scarce != self._is_scarce:
             self._writer.run(f"pragma main.secure_delete = {'fast' if is_scarce else 'on'}")
-            self._is_scarce = is_scarce
+            self._is_scarce, self._look_at = is_scarce, 0.0
 
     def is_wal_long(self) -> bool:
         with suppress(OSError):

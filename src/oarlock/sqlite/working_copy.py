@@ -25,11 +25,12 @@ from typing import Any, TypeVar
 
 from oarlock.errors import DiskFailure, UsageError
 from oarlock.machine.backends.base import Pin
-from oarlock.sqlite.connection import ROWID_LIMIT, ROWID_TOO_HIGH, Connection, Cursor, code_of, disk_failure
+from oarlock.sqlite.connection import ROWID_TOO_HIGH, Connection, Cursor, code_of, disk_failure
+from oarlock.sqlite.epilogues import RESET, Epilogues
 from oarlock.sqlite.migrations import rebuild_computed_indexes, run_upgrade
 from oarlock.sqlite.resources import Resources
 from oarlock.sqlite.rules import PRIVATE
-from oarlock.sqlite.schema import quoted, tables_of
+from oarlock.sqlite.schema import tables_of
 from oarlock.sqlite.space import WAL_BYTES, Space
 from oarlock.sqlite.statements import examine
 from oarlock.sqlite.write_back import WriteBack
@@ -42,8 +43,6 @@ _CHECKPOINT_PAGES = 8000
 """A checkpoint copies each changed page only once, so rare checkpoints do less work."""
 _QUERY_STEPS = 2000
 """After how many of SQLite's instructions a query on the event loop looks at the clock: about 30 µs."""
-_RESET = f"replace into {PRIVATE}.oarlock_reset values ({{}})"
-"""Sets last_insert_rowid() and changes(), which a restarted member would not remember."""
 
 
 class WorkingCopy:
@@ -71,7 +70,7 @@ class WorkingCopy:
         self._writing_thread: int | None = None
         self._reading_thread: int | None = None
         self._is_batch = self._may_share = self._is_reset = False
-        self._epilogue = ""
+        self._epilogues = Epilogues([])
         with ExitStack() as opened:
             self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), "state.db")
             opened.callback(shutil.rmtree, self.path.parent, ignore_errors=True)
@@ -140,8 +139,6 @@ class WorkingCopy:
         """Shrink the files, unless something still reads an old state. Blocks."""
         if self.failure is None and not self._writer.raw.in_transaction:
             with self._writing:
-                if not self.space.needs_attention():
-                    return
                 if not self._is_held:
                     self.space.give_back()
                 elif self.space.is_wal_filling_disk():
@@ -151,9 +148,9 @@ class WorkingCopy:
     # ---- Statements and queries
 
     def execute(self, sql: str, parameters: Any) -> Cursor:
-        if self.is_writing:
+        if self._writing_thread == (thread := threading.get_ident()):
             return self._writer.execute(sql, parameters)
-        if self.is_reading:
+        if self._reading_thread == thread:
             return self._reader.execute(sql, parameters)
         return self.read(lambda: self._reader.execute(sql, parameters, at_once=True))
 
@@ -164,10 +161,10 @@ class WorkingCopy:
 
     def read(self, query: Callable[[], T]) -> T:
         """Run a query. Raises `DiskFailure`, even if the query has caught it."""
-        if self.is_reading:
+        if self._reading_thread == (thread := threading.get_ident()):
             return query()
         with self._reading:
-            self._reading_thread = threading.get_ident()
+            self._reading_thread = thread
             try:
                 return query()
             finally:
@@ -239,7 +236,7 @@ class WorkingCopy:
                 writer.run("commit")
             definitions = writer.run("select sql from sqlite_schema where sql not null")
             self._may_share = not any(examine(sql).needs_own_transactions for (sql,) in definitions)
-            self._epilogue = self._build_epilogue()
+            self._epilogues = Epilogues(tables_of(writer.run))
             writer.may_have_new_schema = False
 
     def _in_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
@@ -266,7 +263,8 @@ class WorkingCopy:
     def _run_command(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self._writer
         if not self._is_reset:
-            writer.run(_RESET.format(0))
+            writer.run(RESET)
+        writer.written.reset()
         self._is_reset = False
         try:
             self._writing_thread = threading.get_ident()
@@ -275,8 +273,12 @@ class WorkingCopy:
             self._writing_thread = None
             writer.close_cursors()
         writer.check()
+        if writer.may_have_new_schema:
+            epilogue = Epilogues(tables_of(writer.run)).after(None)
+        else:
+            epilogue = self._epilogues.after(writer.written.names)
         try:
-            writer.run(self._build_epilogue() if writer.may_have_new_schema else self._epilogue)
+            writer.run(epilogue)
         except sqlite3.IntegrityError:
             raise UsageError(ROWID_TOO_HIGH) from None
         self._is_reset = True
@@ -295,18 +297,6 @@ class WorkingCopy:
         finally:
             if writer.raw.in_transaction:
                 writer.run(f"release {name}")
-
-    def _build_epilogue(self) -> str:
-        """Return the reset for the next command, which fails if any table has reached `ROWID_LIMIT`.
-
-        One statement does both, because starting a statement costs about as much as either.
-        """
-        cases = ["when 0 then 0"]
-        for name, _, rowid in tables_of(self._writer.run):
-            if key := "seq" if name == "sqlite_sequence" else rowid:
-                high_rows = f"select 1 from {quoted(name)} where {key} >= {ROWID_LIMIT}"
-                cases.append(f"when exists ({high_rows}) then 'not a rowid'")
-        return _RESET.format(f"case {' '.join(cases)} else 0 end")
 
     # ---- Migrations
 
