@@ -160,8 +160,12 @@ class CommandTable:
         """
         return self.admit_decoded(decode_command(data), data, version)
 
-    def admit_decoded(self, call: Call, data: bytes, version: int) -> bytes:
-        """Like `admit`, for a call that was already decoded from `data`."""
+    def admit_decoded(self, call: Call, data: bytes, version: int, is_checked: bool = False) -> bytes:
+        """Like `admit`, for a call that was already decoded from `data`.
+
+        Args:
+            is_checked: Whether the same code as this member's has encoded the call, and so validated it.
+        """
         if call.name in MANAGEMENT:
             return data
         if call.name in (ENABLE, BEGIN_EPOCH):
@@ -171,14 +175,11 @@ class CommandTable:
         name, _, spec = self.by_name.get(call.name) or self.find(call.name)
         if self.original_parts is not None:
             self.original_parts.check(name)
-        # Each level of nesting takes a byte, so a short command needs no closer look.
-        is_deep = len(data) > DEPTH_MAX and any(map(is_too_deep, call.arguments))
-        if is_deep or (call.details and are_too_deep(call.details)):
-            raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
-        arguments = None if spec.is_plain_call(call) else self._checked_arguments(call, spec)
+        is_final = is_checked and _is_final(call, spec)
+        arguments = None if is_final else self._checked_arguments(name, call, len(data), spec)
         if self.extensions.level < LEVEL:
             self._check_level(name)
-        if call.defaults is not None:
+        if call.defaults is not None and not is_final:
             self.check_fields(call, spec, version)
         if (needed := spec.since[len(call.arguments)]) > version:
             raise WrongVersion(
@@ -189,7 +190,14 @@ class CommandTable:
         adopted = call if arguments is None else spec.adopt(call, arguments, self.extensions.level)
         return data if adopted is call else self._encode_adopted(adopted, call, spec)
 
-    def _checked_arguments(self, call: Call, spec: MethodSignature) -> list[Any]:
+    def _checked_arguments(self, name: str, call: Call, size: int, spec: MethodSignature) -> list[Any] | None:
+        """Validate a call's arguments. Return them, unless they mean the same to every class."""
+        # Each level of nesting takes a byte, so a short command needs no closer look.
+        is_deep = size > DEPTH_MAX and any(map(is_too_deep, call.arguments))
+        if is_deep or (call.details and are_too_deep(call.details)):
+            raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
+        if spec.is_plain_call(call):
+            return None
         arguments = spec.arguments_of(call)
         if spec.has_tags(call):
             self._check_tags(call, spec)
@@ -242,6 +250,11 @@ class CommandTable:
         for field, value in spec.unknown_fields(call.arguments, retired):
             if checksum(value) not in defaults.get(field, ()):
                 raise UsageError(f"{spec.name}: an argument has the unknown field {field!r:.100}")
+
+
+def _is_final(call: Call, spec: MethodSignature) -> bool:
+    """Whether a valid call has this member's types, needs no conversion, and names no subclass."""
+    return call.shape == spec.shape and (call.stable or not spec._has_code) and not spec.has_tags(call)
 
 
 def decode_command(data: bytes) -> Call:

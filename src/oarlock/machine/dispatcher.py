@@ -441,19 +441,18 @@ class MachineAdapter:
         The command that enables the fixed context is the last, because the next one has to run in it.
         """
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
-        loans, decode_usual = self._loans, self._usual_calls.decode
+        loans, tenure, decode_usual = self._loans, self.extensions.tenure, self._usual_decoder(commands)
         parts = self.commands.original_parts
-        is_observed = self.on_change is not None or self.recent is not None
-        may_inline = not (is_observed or self.extensions.tenure.stamp)
         for command in commands:
             self.running = command
             if command.time > sessions.now:
                 self._advance(command)  # before decoding, because a model's validator may read the clock
             request, level = command.request, self.extensions.level
-            usual = decode_usual(command.data, level) if may_inline and type(request) is not Call else None
+            usual = decode_usual(command.data, level) if decode_usual and type(request) is not Call else None
             if usual is None or (parts is not None and parts.replaced_part_of(usual[0].name)):
                 results.append(self._apply_one(command))
-                may_inline = may_inline and not self.extensions.tenure.stamp
+                if self.extensions.tenure is not tenure:
+                    decode_usual = None
                 if level < Since.FIXED_CONTEXT <= self.extensions.level:
                     self.backend.leave_level(level)
                     return
@@ -477,6 +476,18 @@ class MachineAdapter:
                 results.append(spec.results.copy(result))
             except UsageError as error:
                 results.append(error)
+
+    def _usual_decoder(
+        self, commands: Sequence[Command]
+    ) -> Callable[[bytes, int], tuple[BoundCommand, Sequence[Any]] | None] | None:
+        """Return what recognizes the calls that may be inlined in this tenure, if any may."""
+        if self.on_change is not None or self.recent is not None or not commands:
+            return None
+        if not (stamp := self.extensions.tenure.stamp):
+            return self._usual_calls.decode
+        return (
+            partial(self._usual_calls.decode_stamped, stamp) if self.may_execute(commands[-1].index) else None
+        )
 
     def _apply_one(self, command: Command) -> Any:
         """Apply a command and return its result, which may be an exception."""

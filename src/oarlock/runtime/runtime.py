@@ -424,6 +424,12 @@ class Runtime:
         else:
             ready_loop.schedule()
 
+    def check_pending(self, count: int, size: int) -> None:
+        """Raise `Busy` if commands that wait outside the runtime have reached the limits, with its own."""
+        count, size = count + self._proposals.count, size + self._proposals.size
+        if count >= self.limits.proposals_max or size >= self.limits.proposal_bytes_max:
+            raise Busy(f"{count} commands with {size} bytes are already pending: retry later")
+
     def read_barrier(
         self, on_ready: OnReady, timeout: float | None = None, max_staleness: float = 0.0
     ) -> None:
@@ -850,6 +856,10 @@ class Runtime:
     def pending_bytes(self) -> int:
         """The total size of those proposals."""
         return self._proposals.size
+
+    @property
+    def is_running(self) -> bool:
+        return not (self._closed or self.failed.done() or self.removed.done())
 
     @property
     def halted(self) -> OarlockError | None:

@@ -118,10 +118,10 @@ async def test_a_command_that_waits_for_the_member_to_catch_up_is_not_overtaken(
     [result] = await (await connect(leader)).ask(Submit(ADD, PATIENCE))
     client = await connect(follower)
     numbers = client.send(Submit(ADD, PATIENCE, result.index), Submit(ADD, PATIENCE))
-    [connection] = members.running[follower]._access._components.service.connections
-    await until(lambda: len(connection._turns) == 2)
+    admission = members.running[follower]._access.frontend.admission
+    await until(lambda: admission.waiting == 2)
     numbers += client.send(Submit(ADD, PATIENCE))
-    await until(lambda: len(connection._turns) == 3)
+    await until(lambda: admission.waiting == 3)
     release()
     assert [decode((await client.receive(each)).value) for each in numbers] == [2, 3, 4]
 

@@ -169,7 +169,7 @@ async def test_a_command_that_has_timed_out_is_not_applied_after_the_next(
     member, client = await members.start(), connect()
     settings, frontend = client.part(client.machine.settings), member._access.frontend
     await asyncio.to_thread(add, client)
-    lanes, start, delayed = pool_of(client), frontend.start, []
+    lanes, start, delayed = pool_of(client), frontend.proposer.start, []
 
     def delay_one(call, *rest):
         if call.name == "settings.set" and not delayed:
@@ -192,7 +192,7 @@ async def test_a_command_that_has_timed_out_is_not_applied_after_the_next(
             with pytest.raises(oarlock.RequestTimeout):
                 settings.within(0.2).submit(Dict.set, "key", 1)
 
-    monkeypatch.setattr(frontend, "start", delay_one)
+    monkeypatch.setattr(frontend.proposer, "start", delay_one)
     await set_without(range(pool.LANES_MAX if first == "the link" else 0), time_out)
     await set_without([0], settings.submit, Dict.set, "key", 2)
     start(*delayed[0])
@@ -210,7 +210,7 @@ async def test_a_timeout_beside_a_transfer_causes_no_failover(members, connect, 
     await asyncio.to_thread(add, client)
     before = link.channel
     with monkeypatch.context() as patch:
-        patch.setattr(member._access.frontend, "start", lambda *_: None)
+        patch.setattr(member._access.frontend.proposer, "start", lambda *_: None)
         with pytest.raises(oarlock.RequestTimeout, match="in transit"):
             await asyncio.to_thread(client.within(0.2).submit, Office.spend, "a", 0)
     await asyncio.to_thread(add, client)

@@ -15,9 +15,10 @@ from hypothesis import strategies as st
 
 import oarlock
 from oarlock.machine import MachineAdapter, encode_call
+from oarlock.machine.built_in.tenure import stamped
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import decode_call, encode_in_session
-from oarlock.machine.values.usual_calls import UsualCalls
+from oarlock.machine.values.usual_calls import UsualCalls, with_stamp
 
 
 class Side(enum.Enum):
@@ -145,3 +146,14 @@ def test_whatever_is_recognized_means_the_same_in_two_steps(call, start, removed
     data = call[:start] + inserted + call[start + removed :]
     if (found := CALLS.decode(data)) is not None:
         assert_agrees(data, found)
+
+
+@pytest.mark.parametrize("stamp", [1, 300])
+def test_a_stamp_is_added_without_decoding_and_only_the_right_one_is_usual(stamp):
+    for data in USUAL + OTHERS[:-2]:
+        entry = with_stamp(data, stamp)
+        assert entry == stamped(decode_call(data), stamp)[1]
+        assert CALLS.decode_stamped(stamp, entry, 0) == CALLS.decode(data)
+        for void in (data, with_stamp(data, stamp + 256)):
+            assert CALLS.decode_stamped(stamp, void, 0) is None
+        assert CALLS.decode(entry) is with_stamp(entry, 2) is None

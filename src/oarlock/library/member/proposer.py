@@ -16,20 +16,20 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import partial
-from itertools import count
+from typing import cast
 
 import msgspec
 
-from oarlock.errors import Busy, RequestError, RequestTimeout, Stopped
+from oarlock.errors import RequestError, Stopped
 from oarlock.library.long_polls import ZERO
-from oarlock.library.member.replies import Reply, outcome_of
+from oarlock.library.member.replies import AwaitedReply, Reply
 from oarlock.library.member.retries import Retries
 from oarlock.library.member.waits import Waits
 from oarlock.machine import MachineAdapter, encode_query
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.machine.built_in.sessions import KEEP_ALIVE
-from oarlock.machine.values.calls import Call
+from oarlock.machine.values.calls import Call, decode_call
 from oarlock.runtime.proposals import OnDone
 from oarlock.runtime.runtime import Runtime
 
@@ -46,7 +46,7 @@ _DELAY_MIN = 0.001
 
 
 class Proposer:
-    """Proposes validated commands on one member, while it is open."""
+    """Proposes validated commands on one member."""
 
     def __init__(self, runtime: Runtime, machine: MachineAdapter, waits: Waits) -> None:
         self._runtime = runtime
@@ -57,17 +57,12 @@ class Proposer:
         self._loop = asyncio.get_running_loop()
         self.batch: list[tuple[bytes, OnDone, object, float]] = []
         """The deferred commands, each with its callback, its `Command.request` and its timeout."""
-        self.is_open = False
-        self._held: dict[int, tuple[bytes, OnDone, object, float, asyncio.TimerHandle]] = {}
-        """The commands that wait for `open`, with their deadlines."""
-        self._numbers = count()
-        self._held_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
         self._flushers: dict[str, asyncio.Task[None]] = {}
         """A task for each lock that has a deferred `acquire`."""
 
     def start(self, call: Call, command: bytes, timeout: float, reply: Reply) -> None:
-        """Replicate a command, given decoded and encoded. Raises `Busy`."""
+        """Replicate a command, given decoded and encoded."""
         if (call.session, call.serial) in self._retries.overdue:
             return reply.finish_with(partial(self._retry, call, command, timeout))
         if call.name == _ACQUIRE:
@@ -78,17 +73,26 @@ class Proposer:
             delay = _PUT_SECONDS if self._waits.anticipate(call) else 0.0
         self.propose(command, reply.finish, call, timeout, delay and min(delay, _SHARE * timeout))
 
+    def start_local(self, command: bytes, on_done: OnDone, timeout: float) -> None:
+        """Replicate a command whose caller takes the result as an object."""
+        if self._waits.workers:
+            self._waits.anticipate(decode_call(command))
+        if self.batch:  # A deferred `put` precedes the `get` of its worker.
+            self.flush()
+        self._runtime.propose(command, on_done, True, timeout)
+
     async def _retry(self, call: Call, command: bytes, timeout: float) -> bytes:
         deadline = self._loop.time() + timeout
         if (result := await self._retries.await_first_attempt(call, timeout)) is not None:
             return result
-        return await outcome_of(self.start, call, command, max(deadline - self._loop.time(), 0.001))
+        self.start(call, command, max(deadline - self._loop.time(), 0.001), reply := AwaitedReply())
+        return cast(bytes, await reply.outcome())
 
     def _acquire(self, command: bytes, call: Call, timeout: float, reply: Reply) -> None:
         """Replicate `LockTable.acquire`. If the lock is granted shortly afterwards, reply with the token."""
         name, owner, ttl, queues, _ = self._decode_acquire(call)
         longest = _SHARE * min(ttl, timeout)
-        if not (queues and longest > 0 and self.is_open):
+        if not (queues and longest > 0):
             return self.propose(command, reply.finish, call, timeout)
 
         def on_done(token: bytes | None, error: BaseException | None) -> None:
@@ -118,9 +122,7 @@ class Proposer:
     def propose(
         self, command: bytes, on_done: OnDone, request: object, timeout: float, delay: float = 0.0
     ) -> None:
-        """Propose a command after at most `delay` seconds: see `Runtime.propose`. Raises `Busy`."""
-        if not self.is_open:
-            return self._hold(command, on_done, request, timeout)
+        """Propose a command after at most `delay` seconds: see `Runtime.propose`."""
         if not (delay or self.batch):
             return self._runtime.propose(command, on_done, request, timeout)
         self.batch.append((command, on_done, request, timeout))
@@ -140,33 +142,3 @@ class Proposer:
         batch, self.batch, self._timer = self.batch, [], None
         for command, on_done, request, timeout in batch:
             self._runtime.propose(command, on_done, request, timeout)
-
-    def open(self) -> None:
-        """Propose the commands that were held back, and hold back no others."""
-        self.is_open, held, self._held, self._held_bytes = True, self._held, {}, 0
-        for command, on_done, request, deadline, timer in held.values():
-            timer.cancel()
-            self.batch.append((command, on_done, request, max(deadline - self._loop.time(), 0.001)))
-        self.flush()
-
-    def reject(self, error: RequestError) -> None:
-        """Fail the commands that are held back."""
-        for number in list(self._held):
-            self._fail(number, error)
-
-    def _hold(self, command: bytes, on_done: OnDone, request: object, timeout: float) -> None:
-        limits = self._runtime.limits
-        if len(self._held) >= limits.proposals_max or self._held_bytes >= limits.proposal_bytes_max:
-            raise Busy(
-                f"{len(self._held)} commands with {self._held_bytes} bytes are already pending: retry later"
-            )
-        number = next(self._numbers)
-        timer = self._loop.call_later(timeout, self._fail, number, RequestTimeout(timeout, False))
-        self._held[number] = command, on_done, request, self._loop.time() + timeout, timer
-        self._held_bytes += len(command)
-
-    def _fail(self, number: int, error: RequestError) -> None:
-        command, on_done, _, _, timer = self._held.pop(number)
-        self._held_bytes -= len(command)
-        timer.cancel()
-        on_done(None, error)

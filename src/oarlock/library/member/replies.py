@@ -1,4 +1,4 @@
-"""`Reply`: takes the outcome of a command, so that an ordinary one needs neither a task nor a future."""
+"""`Ticket` and `Reply`: a command and its caller. An ordinary one needs neither a task nor a future."""
 
 from __future__ import annotations
 
@@ -6,6 +6,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
+import msgspec
+
+from oarlock.library.access import Decode
+from oarlock.machine.values.calls import Call
 from oarlock.runtime.proposals import settle
 
 Continuation = Callable[[], Awaitable[bytes]]
@@ -20,26 +24,57 @@ class Reply(Protocol):
     def finish_with(self, continuation: Continuation) -> None:
         """Get the outcome from a coroutine, because the command has to wait for more than its commit."""
 
+    def is_abandoned(self) -> bool:
+        """Whether the caller has stopped waiting."""
 
-class _AwaitedReply:
+
+class Ticket(msgspec.Struct, eq=False):
+    """A command on its way into the log. `Admission` sets the fields from `number` on."""
+
+    call: Call
+    data: bytes
+    timeout: float
+    reply: Reply
+    caller: object = None
+    """Identifies the commands that keep their order: those of a connection, or of this process."""
+    forwards: bool = True
+    """False if another member has forwarded the command, which then goes no further."""
+    is_checked: bool = False
+    """Whether code that is the same as this member's has validated the arguments."""
+    decode: Decode | None = None
+    """Is set if the caller takes its result as an object."""
+    number: int = 0
+    deadline: float = 0.0
+    obstacle: str = ""
+    errand: Callable[[], Awaitable[None]] | None = None
+    """What has to be done for this command before it is tried again. It runs in `task`."""
+    is_probed: bool = False
+    task: asyncio.Task[None] | None = None
+    timer: asyncio.TimerHandle | None = None
+
+
+class AwaitedReply:
     """A `Reply` for a caller that has a task anyway."""
 
     def __init__(self) -> None:
-        self.future: asyncio.Future[bytes | Continuation] = asyncio.get_running_loop().create_future()
+        self._future: asyncio.Future[Any] | None = asyncio.Future()
+        self._continuation: Continuation | None = None
 
     def finish(self, result: Any, error: BaseException | None) -> None:
-        settle(self.future, result, error)
+        if self._future is not None:
+            settle(self._future, result, error)
 
     def finish_with(self, continuation: Continuation) -> None:
-        settle(self.future, continuation, None)
+        self._continuation = continuation
+        self.finish(None, None)
 
+    def is_abandoned(self) -> bool:
+        return self._future is None or self._future.done()
 
-async def outcome_of(start: Callable[..., None], *arguments: Any) -> bytes:
-    """Call a function whose last parameter is a `Reply`, and return its result or raise its exception."""
-    reply = _AwaitedReply()
-    try:
-        start(*arguments, reply)
-        outcome = await reply.future
-    finally:
-        del reply  # The traceback of its exception refers to this frame, which would close a cycle.
-    return await outcome() if callable(outcome) else outcome
+    async def outcome(self) -> Any:
+        """Return the command's result, or raise its exception."""
+        try:
+            result = self._future and await self._future
+            return result if self._continuation is None else await self._continuation()
+        finally:  # The traceback of an exception refers to this frame, which would close a cycle.
+            self._future = self._continuation = None

@@ -26,7 +26,6 @@ from oarlock.errors import (
     DECODE_ERRORS,
     Busy,
     OarlockError,
-    RequestTimeout,
     ResultTooLarge,
     Stopped,
     UsageError,
@@ -40,7 +39,7 @@ from oarlock.library.access import Access
 from oarlock.library.long_polls import too_many_waits
 from oarlock.library.member.builds.router import Router
 from oarlock.library.member.frontend import Frontend
-from oarlock.library.member.replies import Continuation, Reply, outcome_of
+from oarlock.library.member.replies import AwaitedReply, Continuation, Ticket
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
@@ -143,13 +142,12 @@ class Service(ABC):
         """Whether the indexes that a client has seen are certainly those of the current epoch."""
         return True
 
-    def start_command(self, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
-        """Validate and replicate a command: see `Frontend.start`."""
-        self.frontend.start(call, data, timeout, reply)
-
     async def open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
         """Replicate the command that opens a session. Raises `Busy` if the client may not have another."""
-        return await outcome_of(self.start_command, call, data, timeout)
+        self.frontend.admission.enter(
+            Ticket(call, data, timeout, reply := AwaitedReply(), connection, self.forwards)
+        )
+        return cast(bytes, await reply.outcome())
 
     def check_backup(self) -> None:  # noqa: B027
         """Raise `UsageError` unless clients are allowed to choose the path of a backup file."""
@@ -178,6 +176,7 @@ class _Read(msgspec.Struct, frozen=True):
     max_staleness: float
     with_age: bool
     after: int
+    request: Query
 
 
 class _Pending(msgspec.Struct, eq=False):
@@ -204,6 +203,9 @@ class _Pending(msgspec.Struct, eq=False):
     def finish_with(self, continuation: Continuation) -> None:
         self.connection.continue_in_task(self, continuation)
 
+    def is_abandoned(self) -> bool:
+        return self.connection._pending.get(self.number) is not self
+
 
 class Connection(asyncio.Protocol):
     """One client's connection.
@@ -212,13 +214,14 @@ class Connection(asyncio.Protocol):
         admin: The interface for admin requests, if the client has admin rights.
         host: The client's IP address, or "".
         optional: See `Connect.optional`.
+        has_same_code: Whether the client is a worker with this member's code, whose checks are trusted.
         is_before_0_4: Whether the client runs a release that has other names for some exceptions.
     """
 
     def __init__(self, service: Service) -> None:
         self.admin: Access | None = None
         self.host = ""
-        self.optional = False
+        self.optional = self.has_same_code = False
         self.is_before_0_4 = False  # compat-client: 0.3
         self.transport: asyncio.Transport
         self._service = service
@@ -232,10 +235,6 @@ class Connection(asyncio.Protocol):
         self._backlog: deque[Frame] = deque()
         """Requests that were read from the socket, and are queued until in-flight requests finish."""
         self._pending: dict[int, _Pending] = {}
-        self._unstarted: set[_Pending] = set()
-        """The commands whose task has yet to begin. Later commands need a task too, to stay behind them."""
-        self._turns: deque[asyncio.Event] = deque()
-        """The commands that wait until this member has caught up, or behind one. The first event is set."""
         self._output = b""
         self._counts = {False: 0, True: 0}
         self._bytes = {False: 0, True: 0}
@@ -374,7 +373,6 @@ class Connection(asyncio.Protocol):
     def _release(self, pending: _Pending, task: object = None) -> None:
         """Stop counting a request against the limits. An outcome that arrives later is dropped."""
         del self._pending[pending.number]
-        self._unstarted.discard(pending)
         pending.task = None
         self._counts[pending.waits] -= 1
         self._bytes[pending.waits] -= pending.size
@@ -413,8 +411,6 @@ class Connection(asyncio.Protocol):
     def continue_in_task(self, pending: _Pending, work: Callable[[], Awaitable[bytes | Result]]) -> None:
         """Answer a request that has no task with the outcome of a coroutine, unless it was cancelled."""
         if self._pending.get(pending.number) is pending:
-            if pending.is_command:
-                self._unstarted.add(pending)
             self._spawn(pending, self._respond_after(pending, work))
 
     def _spawn(self, pending: _Pending, work: Coroutine[Any, Any, None]) -> None:
@@ -422,7 +418,6 @@ class Connection(asyncio.Protocol):
         pending.task.add_done_callback(partial(self._release, pending))
 
     async def _respond_after(self, pending: _Pending, work: Callable[[], Awaitable[bytes | Result]]) -> None:
-        self._unstarted.discard(pending)
         try:
             outcome = await work()
             await self._drain()
@@ -488,33 +483,17 @@ class Connection(asyncio.Protocol):
     # ---- Commands
 
     def _start_command(self, pending: _Pending, request: Submit, timeout: float) -> None:
-        call = decode_command(request.call)
-        must_wait = self._unstarted or self._turns or self._machine.applied_index < request.after
-        if must_wait or call.name == OPEN:
-            self.continue_in_task(pending, partial(self._submit_in_turn, call, request, timeout))
-        else:
-            self._service.start_command(call, request.call, timeout, pending)
-
-    async def _submit_in_turn(self, call: Call, request: Submit, timeout: float) -> bytes:
-        """Submit a command once this member has caught up, and after all that have arrived before it."""
-        if self._turns or self._machine.applied_index < request.after:
-            deadline = self._loop.time() + timeout
-            self._turns.append(turn := asyncio.Event())
-            self._turns[0].set()
-            try:
-                await self._catch_up(request.after, timeout)
-                async with asyncio.timeout_at(deadline):
-                    await turn.wait()
-            except TimeoutError:
-                raise RequestTimeout(timeout, False, "the member is behind") from None
-            finally:
-                self._turns.remove(turn)
-                if self._turns:
-                    self._turns[0].set()
-            timeout = max(deadline - self._loop.time(), 0.001)
+        call, forwards = decode_command(request.call), self._service.forwards
         if call.name == OPEN:
-            return await self._service.open_session(self, call, request.call, timeout)
-        return await outcome_of(self._service.start_command, call, request.call, timeout)
+            return self.continue_in_task(pending, partial(self._open_session, call, request, timeout))
+        ticket = Ticket(call, request.call, timeout, pending, self, forwards, self.has_same_code)
+        is_behind = self._machine.applied_index < request.after
+        catch_up = partial(self._catch_up, request.after, timeout) if is_behind else None
+        self._service.frontend.admission.enter(ticket, catch_up)
+
+    async def _open_session(self, call: Call, request: Submit, timeout: float) -> bytes:
+        await self._catch_up(request.after, timeout)
+        return await self._service.open_session(self, call, request.call, timeout)
 
     async def _catch_up(self, after: int, timeout: float) -> None:
         """Wait until this member has applied an index. Raises `UsageError` if the cluster has lost it."""
@@ -530,21 +509,19 @@ class Connection(asyncio.Protocol):
     # ---- Queries
 
     def _start_query(self, pending: _Pending, request: Query, timeout: float) -> None:
-        if self._reads.router is not None and self._service.forwards:
-            return self.continue_in_task(
-                pending, partial(self._route_query, self._reads.router, request, timeout)
-            )
+        if (router := self._router) is not None and not router.is_local:
+            return self.continue_in_task(pending, partial(self._route_query, router, request, timeout))
         read = self._prepare_read(request, timeout)
         # A query must not change the context variables of the runtime, which applies the commands.
         on_ready = partial(copy_context().run, partial(self._after_barrier, pending, read))
         if not self._reads.start_barrier(on_ready, timeout, read.max_staleness):
-            self.continue_in_task(pending, partial(self._read_after_barrier, read))
+            self._continue_read(pending, read, self._read_after_barrier)
 
     def _prepare_read(self, request: Query, timeout: float) -> _Read:
         query = self._reads.methods.prepare_query(request.call, FRAME_BYTES_MAX)
         is_current = self._machine.applied_index >= request.after
         max_staleness = request.max_staleness if request.max_staleness > 0 and is_current else 0.0
-        return _Read(query, timeout, max_staleness, request.max_staleness != 0, request.after)
+        return _Read(query, timeout, max_staleness, request.max_staleness != 0, request.after, request)
 
     async def _route_query(self, router: Router, request: Query, timeout: float) -> Result:
         async def here(left: float) -> Result:
@@ -557,11 +534,20 @@ class Connection(asyncio.Protocol):
 
         return await router.read(here, elsewhere, timeout)
 
+    def _continue_read(
+        self, pending: _Pending, read: _Read, rest: Callable[[_Read], Awaitable[Result]]
+    ) -> None:
+        """Finish a query in a task. With builds, it starts over there, so that it follows a switch."""
+        if (router := self._router) is None:
+            return self.continue_in_task(pending, partial(rest, read))
+        self.continue_in_task(pending, partial(self._route_query, router, read.request, read.timeout))
+
     def _after_barrier(self, pending: _Pending, read: _Read, error: BaseException | None) -> None:
         if self._pending.get(pending.number) is not pending:
             return
-        if self._reads.is_interrupted and (error is None or isinstance(error, Busy)):
-            return self.continue_in_task(pending, partial(self._read_after_barrier, read))
+        has_switched = (router := self._router) is not None and not router.is_local
+        if (has_switched or self._reads.is_interrupted) and (error is None or isinstance(error, Busy)):
+            return self._continue_read(pending, read, self._read_after_barrier)
         if error is not None:
             return self.fail(pending, error)
         result = None
@@ -571,7 +557,7 @@ class Connection(asyncio.Protocol):
             except (Exception, asyncio.CancelledError) as raised:  # None of a query's may reach the runtime.
                 return self.fail(pending, raised)
         if result is None:
-            self.continue_in_task(pending, partial(self._read, read))
+            self._continue_read(pending, read, self._read)
         else:
             self.respond(pending, result)
 

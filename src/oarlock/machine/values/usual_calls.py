@@ -6,11 +6,14 @@ All bytes of such a call are known in advance, except for those of its arguments
 
     │ number of fields, name, number of arguments │ arguments │ further fields of the `Call` │
                          head                                                tail
+
+The stamp of a build is the last field of a `Call`, so it is added and removed without decoding the others.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from types import GenericAlias
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -25,6 +28,23 @@ _NAME_BYTES_MAX, _ARGUMENTS_MAX = 31, 15
 """Up to these sizes, MessagePack gives a string and an array a header of one byte."""
 _HEAD_OFFSET = 0xA0 - 3
 """The header of such a string is its length plus 0xA0, and a head consists of the name and three headers."""
+_UNSET = (0, 0, 0, None, 0, None, 0, False, False)
+"""The defaults of the fields between `Call.arguments` and `Call.tenure`."""
+_STAMPED = b"\x9c"
+"""The header of a call with all twelve fields."""
+
+
+@lru_cache(maxsize=8)
+def _endings(stamp: int) -> dict[bytes, bytes]:
+    """Return what a stamp adds to a call, by the header of each length that calls are encoded with."""
+    counts = 2, 11, 9, 7, 6, 5
+    return {bytes([0x90 + count]): encode_value((*_UNSET[count - 2 :], stamp))[1:] for count in counts}
+
+
+def with_stamp(data: bytes, stamp: int) -> bytes | None:
+    """Add a stamp to an encoded call. Return None if it has one, or is encoded in an unusual way."""
+    ending = _endings(stamp).get(data[:1])
+    return ending and _STAMPED + data[1:] + ending
 
 
 class CallForm(NamedTuple):
@@ -83,3 +103,12 @@ class UsualCalls(Generic[T]):
             return target, decode_arguments(data[middle])
         except Exception:  # A validator can raise anything. The caller's general decoding reports it.
             return None
+
+    def decode_stamped(self, stamp: int, data: bytes, level: int) -> tuple[T, Sequence[Any]] | None:
+        """Like `decode`, for a call that has to have this stamp."""
+        if data[:1] == _STAMPED:
+            for header, ending in _endings(stamp).items():
+                # If the ending only seems to match, what remains does not decode.
+                if data.endswith(ending) and (usual := self.decode(header + data[1 : -len(ending)], level)):
+                    return usual
+        return None

@@ -6,35 +6,68 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import count
-from typing import TypeVar
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec.structs import replace
 
 from oarlock.errors import Busy, OutcomeUnknown, RequestTimeout, Stopped, UsageError, WrongVersion, with_code
 from oarlock.library.changes import StateChange
 from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_gate import describe
-from oarlock.library.member.builds.line import Line
 from oarlock.library.member.builds.peer_link import PeerLink
 from oarlock.library.member.builds.roster import Roster
 from oarlock.library.member.builds.tunnel import Tunnels
+from oarlock.library.member.replies import Continuation, Reply, Ticket
 from oarlock.library.remote.interface import interface_checksum
 from oarlock.library.remote.messages import NextChange, Query, Request, Wait, WaitForLeader, decode_change
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.schema_guard import SchemaGuard
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.sessions import MANAGEMENT
-from oarlock.machine.built_in.tenure import runs_application, stamped
+from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.values.calls import Call, decode_call, encode_decoded
+from oarlock.machine.values.usual_calls import with_stamp
 
 T = TypeVar("T")
 Attempt = Callable[[float], Awaitable[T]]
 """Makes a request, given its timeout in seconds."""
 
-_ELSEWHERE = -1
+ELSEWHERE = -1
 """The route of forwarded commands. The route of any other command is its stamp."""
 _DRAIN_SECONDS = 1.0
 """How long commands wait for earlier ones on another route, which they would otherwise overtake."""
 _RETRY_SECONDS = 0.02
+
+
+class _Flight(msgspec.Struct):
+    """The `Reply` to a command that this member has proposed, and that a switch may make void."""
+
+    router: Router
+    ticket: Ticket
+    stamp: int
+    repeat: Callable[[Ticket], None]
+
+    def finish(self, result: Any, error: BaseException | None) -> None:
+        ticket = self.ticket
+        self.router.land(ticket)
+        if error is None:
+            ticket.reply.finish(result, None)
+        elif (
+            isinstance(error, Busy | OutcomeUnknown)
+            and error.code == "other_build"
+            and rules.may_repeat(ticket.call.name, self.stamp, outcome_unknown=error.outcome_unknown)
+        ):
+            self.repeat(replace(ticket))  # The original may be just about to leave its line.
+        else:
+            ticket.reply.finish(None, self.router.explained(error, ticket))
+
+    def finish_with(self, continuation: Continuation) -> None:
+        self.router.land(self.ticket)
+        self.ticket.reply.finish_with(continuation)
+
+    def is_abandoned(self) -> bool:
+        return self.ticket.reply.is_abandoned()
 
 
 class Router:
@@ -43,6 +76,9 @@ class Router:
     Args:
         obstacle: Returns why a call may have timed out.
         awaits_first_build: Returns whether a new cluster has yet to log its build, for which commands wait.
+
+    Attributes:
+        wake: Called when a command that had no route may have one.
     """
 
     def __init__(
@@ -54,12 +90,11 @@ class Router:
         awaits_first_build: Callable[[], bool],
     ) -> None:
         self._roster, self._runtime, self._machine, self._tunnels = roster, roster.runtime, machine, tunnels
-        self._obstacle, self._awaits_first_build = obstacle, awaits_first_build
+        self.obstacle, self._awaits_first_build = obstacle, awaits_first_build
         self._clock = asyncio.get_running_loop().time
         self._seen = Seen(SchemaGuard(interface_checksum(machine.commands), machine.commands.describe))
         self._link: PeerLink | None = None
-        self._line = Line()
-        self._numbers = count()
+        self.wake: Callable[[], None] = lambda: None
         self._route = self._in_flight = self._pending = self._pending_bytes = 0
         self._routed_at = 0.0
         self._reads: dict[asyncio.Timeout, bool] = {}
@@ -84,7 +119,7 @@ class Router:
 
     def update(self) -> None:
         """Follow a `Roster.update`."""
-        self._line.wake()
+        self.wake()
         is_local = self.is_local
         if self._link is not None:
             self._link.update()
@@ -100,7 +135,7 @@ class Router:
     def close(self) -> None:
         """Fail the calls that wait or are forwarded with `Stopped`. Idempotent."""
         self._is_closed = True
-        self._line.wake()
+        self.wake()
         if self._link is not None:
             self._link.abort()
 
@@ -111,7 +146,7 @@ class Router:
     @contextmanager
     def _using_link(self) -> Iterator[PeerLink]:
         self._check_open()
-        link = self._link = self._link or PeerLink(self._roster, self._tunnels, self._seen, self._obstacle)
+        link = self._link = self._link or PeerLink(self._roster, self._tunnels, self._seen, self.obstacle)
         self._seen.view.note(self._machine.applied_index)
         link.callers += 1
         try:
@@ -121,103 +156,111 @@ class Router:
 
     # ---- Commands
 
-    async def command(
-        self,
-        call: Call,
-        size: int,
-        timeout: float,
-        here: Callable[[Call, bytes, float], Awaitable[T]],
-        decode: Callable[[bytes], T],
-    ) -> T:
-        """Have the build in force execute a command, at most once.
-
-        Args:
-            here: Proposes a command on this member, given decoded and encoded, with a timeout.
-            decode: Converts the result of a forwarded command.
-        """
-        limits = self._runtime.limits
-        if self._pending >= limits.proposals_max or self._pending_bytes >= limits.proposal_bytes_max:
-            raise Busy(
-                f"{self._pending} commands with {self._pending_bytes} bytes are already pending: retry later"
-            )
-        number, deadline = next(self._numbers), self._clock() + timeout
-        is_stamped = runs_application(call.name)
-        self._pending, self._pending_bytes = self._pending + 1, self._pending_bytes + size
-        try:
-            while True:
-                route = await self._choose_route(is_stamped, number, deadline)
-                try:
-                    if route == _ELSEWHERE:
-                        return decode(await self._forward(call, timeout, deadline))
-                    # Only commands with equal timeouts share a bundle.
-                    return await here(*stamped(call, route), max(round(deadline - self._clock(), 2), 0.001))
-                except (Busy, OutcomeUnknown) as error:
-                    is_repeatable = rules.may_repeat(call.name, route, outcome_unknown=error.outcome_unknown)
-                    if error.code != "other_build" or not is_repeatable or self._clock() >= deadline:
-                        raise
-                finally:
-                    self._in_flight -= is_stamped
-                    if not self._in_flight:
-                        self._line.wake()
-        except RequestTimeout as error:
-            if not (why := self._obstacle()):
-                raise
-            raise RequestTimeout(timeout, error.outcome_unknown, why) from None
-        finally:
-            self._pending, self._pending_bytes = self._pending - 1, self._pending_bytes - size
-
-    async def _choose_route(self, is_stamped: bool, number: int, deadline: float) -> int:
-        await self._wait(self._is_route_free if is_stamped else self._has_begun, number, deadline)
-        route = self._current_route()
-        if not is_stamped:
-            return min(route, 0)
-        self._route, self._routed_at, self._in_flight = route, self._clock(), self._in_flight + 1
-        return route
-
-    async def _wait(self, condition: Callable[[], bool], number: int, deadline: float) -> None:
-        began = self._clock()
-        try:
-            await self._line.until(condition, number, deadline)
-        except TimeoutError:
-            raise RequestTimeout(round(deadline - began, 2), False, "the cluster is still starting") from None
+    def route_of(self, ticket: Ticket) -> int | None:
+        """Return a command's stamp, or `ELSEWHERE`, or None if it has to wait. Raises `Busy` or `Stopped`."""
+        tenure, is_serving = self._machine.extensions.tenure, self._roster.is_in_force
+        is_stamped = runs_application(ticket.call.name)
+        is_barred = is_stamped and not rules.may_propose(tenure, is_serving=is_serving)
+        stamp = tenure.stamp if is_stamped else 0
+        if not ticket.forwards:
+            if is_barred:
+                raise with_code(Busy("this member executes no commands now"), "other_build")
+            return stamp
         self._check_open()
+        if self._runtime.is_faulty:
+            return 0  # A halted member refuses the command.
+        if (is_serving and is_barred) or (not tenure.number and self._awaits_first_build()):
+            return None
+        route = stamp if is_serving else ELSEWHERE
+        would_overtake = is_stamped and route != self._route and self._in_flight
+        return None if would_overtake and self._clock() <= self._routed_at + _DRAIN_SECONDS else route
 
-    def _current_route(self) -> int:
-        if self._roster.is_in_force:
-            return self._roster.gate.tenure.stamp
-        return 0 if self._runtime.is_faulty else _ELSEWHERE  # A halted member refuses the command.
+    def depart(
+        self, ticket: Ticket, call: Call, entry: bytes, stamp: int, repeat: Callable[[Ticket], None]
+    ) -> tuple[Call, bytes, Reply]:
+        """Stamp a command that is about to be proposed here, and return it with the reply to use."""
+        if call.tenure != stamp:
+            call = replace(call, tenure=stamp)
+            entry = with_stamp(entry, stamp) or encode_decoded(call)
+        if not ticket.forwards:  # The member that has forwarded it repeats it.
+            return call, entry, ticket.reply
+        self._take_off(ticket, stamp)
+        return call, entry, _Flight(self, ticket, stamp, repeat)
 
-    def _has_begun(self) -> bool:
-        return self._is_closed or self._runtime.is_faulty or not self._awaits_first_build()
+    def _take_off(self, ticket: Ticket, route: int) -> None:
+        if runs_application(ticket.call.name):
+            self._route, self._routed_at, self._in_flight = route, self._clock(), self._in_flight + 1
 
-    def _is_route_free(self) -> bool:
-        if self._is_closed or self._runtime.is_faulty:
-            return True
-        route = self._current_route()
-        if self._awaits_first_build() or (route != _ELSEWHERE and self._roster.gate.tenure.is_paused):
-            return False
-        return route == self._route or not self._in_flight or self._clock() > self._routed_at + _DRAIN_SECONDS
+    def land(self, ticket: Ticket) -> None:
+        """Note that a command can no longer be overtaken."""
+        self._in_flight -= runs_application(ticket.call.name)
+        if not self._in_flight:
+            self.wake()
 
-    async def _forward(self, call: Call, timeout: float, deadline: float) -> bytes:
-        data = encode_decoded(call)
-        with self._using_link() as link:
-            if not call.session and call.name not in MANAGEMENT:
-                return await link.submit(data, timeout, deadline)
-            while call.name in MANAGEMENT:
-                with suppress(OutcomeUnknown):  # A repetition does no harm: an unused session expires.
-                    return await link.send(data, max(deadline - self._clock(), 0.0))
-            return await link.send(data, max(deadline - self._clock(), 0.0))
+    def explained(self, error: BaseException, ticket: Ticket) -> BaseException:
+        if isinstance(error, RequestTimeout) and (why := self.obstacle()):
+            return RequestTimeout(ticket.timeout, error.outcome_unknown, why)
+        return error
+
+    def forward(self, ticket: Ticket) -> None:
+        """Have a member with the build in force execute a command, at most once. Raises `Busy`."""
+        self._runtime.check_pending(self._pending, self._pending_bytes)
+
+        def on_done(task: asyncio.Task[Any]) -> None:
+            self._pending, self._pending_bytes = self._pending - 1, self._pending_bytes - len(ticket.data)
+            self.land(ticket)
+            if not task.cancelled():
+                task.exception()  # The caller may be gone.
+
+        self._pending, self._pending_bytes = self._pending + 1, self._pending_bytes + len(ticket.data)
+        self._take_off(ticket, ELSEWHERE)
+        forwarding = asyncio.create_task(self._forward(ticket))
+        forwarding.add_done_callback(on_done)
+        ticket.reply.finish_with(lambda: forwarding)
+
+    async def _forward(self, ticket: Ticket) -> Any:
+        call, data, deadline, decode = ticket.call, ticket.data, ticket.deadline, ticket.decode or bytes
+        try:
+            with self._using_link() as link:
+                if not call.session and call.name not in MANAGEMENT:
+                    return decode(await link.submit(data, ticket.timeout, deadline))
+                while call.name in MANAGEMENT:
+                    with suppress(OutcomeUnknown):  # A repetition does no harm: an unused session expires.
+                        return decode(await link.send(data, max(deadline - self._clock(), 0.0)))
+                return decode(await link.send(data, max(deadline - self._clock(), 0.0)))
+        except RequestTimeout as error:
+            raise self.explained(error, ticket) from None
 
     async def wait_for_first_build(self, deadline: float) -> None:
-        await self._wait(self._has_begun, next(self._numbers), deadline)
+        began = self._clock()
+        while not (self._is_closed or self._runtime.is_faulty) and self._awaits_first_build():
+            if self._clock() >= deadline:
+                raise RequestTimeout(round(deadline - began, 2), False, "the cluster is still starting")
+            await asyncio.sleep(_RETRY_SECONDS)
+        self._check_open()
 
     # ---- Reads
 
-    async def read(self, here: Attempt[T], elsewhere: Attempt[T], timeout: float) -> T:
-        """Make a request without effects on this member or on another, and again if that choice changes."""
+    async def read(
+        self, here: Attempt[T], elsewhere: Attempt[T], timeout: float, is_brief: bool = False
+    ) -> T:
+        """Make a request without effects on this member or on another, and again if that choice changes.
+
+        Args:
+            is_brief: Whether `here` ends by itself once this member stands by, and needs no interruption.
+        """
         left, deadline = timeout, self._clock() + timeout
         if not self._has_begun() and self._machine.upgrades_up_to(self._machine.code_version):
             await self.wait_for_first_build(deadline)  # Even the initial state has to be migrated first.
+            left = deadline - self._clock()
+        elif is_brief and self.is_local:
+            try:
+                result = await here(timeout)
+                if self.is_local:
+                    return result
+            except Exception as error:
+                if self.is_local and not (isinstance(error, Busy) and error.code == "other_build"):
+                    raise
             left = deadline - self._clock()
         while left > 0:
             is_local, interrupt = self.is_local, asyncio.timeout(None)
@@ -240,7 +283,7 @@ class Router:
                     raise
                 await asyncio.sleep(_RETRY_SECONDS)
             left = deadline - self._clock()
-        raise RequestTimeout(timeout, False, self._obstacle())
+        raise RequestTimeout(timeout, False, self.obstacle())
 
     async def _ask(self, request: Callable[[float], Request], timeout: float) -> bytes:
         with self._using_link() as link:

@@ -1,0 +1,289 @@
+"""`Admission`: the one way into the log, for the commands of local, shared and remote callers.
+
+A command is proposed at once, without a task, unless something stands in its way. It then waits in its
+caller's *line*, and the caller's later commands wait behind it. The lines take turns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import insort
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from operator import attrgetter
+from types import MethodType
+from typing import Any
+
+from oarlock.errors import RequestTimeout, Stopped, UsageError, WrongVersion
+from oarlock.host.timeouts import wait_for
+from oarlock.library.access import Decode
+from oarlock.library.connections import secret_mismatch
+from oarlock.library.consistency.build_gate import describe
+from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.member.builds.router import ELSEWHERE
+from oarlock.library.member.disk_limit import DiskLimit
+from oarlock.library.member.features import Features
+from oarlock.library.member.proposer import Proposer
+from oarlock.library.member.reads import Reads
+from oarlock.library.member.replies import AwaitedReply, Reply, Ticket
+from oarlock.machine.built_in.extensions import LOCKS, NotEnabled
+from oarlock.machine.built_in.sessions import KEEP_ALIVE, OPEN
+from oarlock.machine.levels import Since
+from oarlock.machine.values.calls import Call, decode_call
+from oarlock.machine.values.reader import ENCODED_TAG
+from oarlock.runtime.proposals import settle
+from oarlock.runtime.rollout import Rollout
+
+_SWITCH_SECONDS = 2.0
+"""How long a command that needs a newer state machine version waits for the cluster to upgrade."""
+_POLL_SECONDS = 0.02
+"""How soon the lines notice the end of an obstacle that does not wake them."""
+_CLOSED = "this member is not ready for commands"
+_RENEWALS = frozenset({OPEN, KEEP_ALIVE, f"{LOCKS}renew"})
+
+
+class Admission:
+    """Decides when and where the commands of one member's callers are proposed.
+
+    Attributes:
+        is_open: Whether commands may be proposed on this member.
+        waiting: The number of commands in all lines.
+    """
+
+    def __init__(
+        self,
+        reads: Reads,
+        proposer: Proposer,
+        disk: DiskLimit,
+        rollout: Rollout,
+        features: Features,
+        peers: PeerCode,
+    ) -> None:
+        self._reads, self._runtime, self._machine = reads, reads.runtime, reads.machine
+        self._proposer, self._disk = proposer, disk
+        self._rollout, self._features, self._peers = rollout, features, peers
+        self._loop = asyncio.get_running_loop()
+        self.is_open = self._is_awake = False
+        self.waiting = self._waiting_bytes = 0
+        self._lines: dict[object, list[Ticket]] = {}
+        self._numbers = count()
+        self._poll: asyncio.TimerHandle | None = None
+        commands = reads.machine.commands
+        self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
+        self._takes_records = any(each.spec.takes_records for each in commands.by_name.values())
+        self._leveled = not commands.lowest_level or any(each.count(".") > 1 for each in commands.machines)
+
+    def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
+        """Replicate a command that this process has encoded, and return its result."""
+        is_clear = self.is_open and self._peers.uniform and not self._lines
+        if is_clear and self._reads.router is None and not self._needs_check(data):
+            # Such a command neither waits nor comes back, and a ticket would be much of its cost.
+            future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
+            self._proposer.start_local(data, MethodType(settle, future), timeout)
+            return future
+        self.enter(
+            Ticket(decode_call(data), data, timeout, reply := AwaitedReply(), is_checked=True, decode=decode)
+        )
+        return reply.outcome()
+
+    def enter(self, ticket: Ticket, catch_up: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Propose a command, forward it, or put it in line. Raises if it is refused at once."""
+        ticket.number, ticket.deadline = next(self._numbers), self._loop.time() + ticket.timeout
+        if ticket.call.name in _RENEWALS:  # A lease must not expire behind its holder's other commands.
+            ticket.caller = ticket.caller, ticket.call.name
+        if catch_up is not None:
+            ticket.obstacle, ticket.errand = "the member is behind", catch_up
+        elif ticket.caller not in self._lines:
+            if self._try(ticket, ticket.timeout):
+                return
+        elif self.is_open and self._needs_probe(ticket):
+            self._check(ticket)  # The probes of a line run side by side.
+        self._runtime.check_pending(self.waiting, self._waiting_bytes)
+        self._line_up(ticket)
+
+    def _try(self, ticket: Ticket, timeout: float) -> bool:
+        """Send a command on its way, or note its obstacle and return False. Raises if it is refused."""
+        router = self._reads.router
+        route = 0 if router is None else router.route_of(ticket)
+        if router is not None and route == ELSEWHERE:
+            router.forward(ticket)
+            return True
+        ticket.obstacle = "the cluster is still starting" if route is None else self._obstacle()
+        if route is None or ticket.obstacle or (checked := self._check(ticket)) is None:
+            return False
+        call, entry = checked
+        reply: Reply = ticket.reply
+        if router is not None:
+            call, entry, reply = router.depart(ticket, call, entry, route, self._line_up)
+        if ticket.decode is None:
+            self._proposer.start(call, entry, timeout, reply)
+        else:
+            self._proposer.start_local(entry, reply.finish, timeout)
+        return True
+
+    def _obstacle(self) -> str:
+        if not (self._peers.known or self._machine.extensions.tenure.build):
+            return secret_mismatch(self._runtime) or "a majority of the members has not started"
+        return "" if self.is_open else _CLOSED
+
+    # ---- Checks
+
+    def _needs_check(self, data: bytes) -> bool:
+        """Whether this member's class may refuse a command that this process has encoded."""
+        parts = self._machine.commands.original_parts
+        return (
+            self._versioned
+            or (self._leveled and self._machine.extensions.level < Since.NESTED_PARTS)  # compat-level: 1
+            or (self._takes_records and ENCODED_TAG in data)
+            or (parts is not None and bool(parts.replaced()))
+        )
+
+    def _needs_probe(self, ticket: Ticket) -> bool:
+        is_unsure = ticket.call.name in self._peers.unsure and not ticket.is_probed
+        return is_unsure and not self._machine.extensions.tenure.build
+
+    def _check(self, ticket: Ticket) -> tuple[Call, bytes] | None:
+        """Return a command's log entry, decoded and encoded, or give the ticket an errand to run first."""
+        machine, call, entry = self._machine, ticket.call, ticket.data
+        build = machine.extensions.tenure.build
+        try:
+            if ticket.decode is None or self._needs_check(entry):
+                entry = machine.commands.admit_decoded(call, entry, machine.version, ticket.is_checked)
+        except WrongVersion as error:
+            if not (error.needed or isinstance(error, NotEnabled)):
+                raise
+            ticket.errand = partial(self._await_upgrade, error.with_traceback(None), ticket.timeout)
+            return None
+        except UsageError as error:
+            if ticket.forwards:
+                raise
+            raise WrongVersion(
+                f"this call was not executed, because {describe(build)} is in force: {error}"
+            ) from None
+        if ticket.decode is None:
+            self._disk.check(call, len(ticket.data))
+            if not call.shape and call.defaults == {}:
+                self._note_older_caller(call)
+        call = call if entry is ticket.data else decode_call(entry)
+        if not (self._peers.uniform or build):  # With a build, the other classes do not limit the calls.
+            self._peers.check(call)
+            if self._needs_probe(ticket):
+                ticket.obstacle, ticket.is_probed = "the members with other code do not respond", True
+                ticket.errand = partial(self._probe, call, entry)
+                return None
+        return call, entry
+
+    async def _probe(self, call: Call, entry: bytes) -> None:
+        if call.name in self._peers.unsure:
+            await self._peers.probe(call, entry)
+
+    def _note_older_caller(self, call: Call) -> None:  # compat-client: 0.2
+        """Warn if a client of 0.2, which does not notice the fields that it drops, could erase one."""
+        surprises, key = self._machine.backend.surprises, f"{call.name} by 0.2"
+        found = None if key in surprises else self._machine.commands.by_name.get(call.name)
+        if found is not None and (field := found.spec.omitted_field(call.arguments)):
+            surprises[key] = (
+                f"a client with Oarlock 0.2 calls {call.name} without the field {field}. If it writes back a "
+                "value that it has read, it erases that field: update the client"
+            )
+
+    async def _await_upgrade(self, rejection: WrongVersion, timeout: float) -> None:
+        """Wait for a feature level or a version that is committed or imminent. Raises `WrongVersion`."""
+        if isinstance(rejection, NotEnabled):
+            return await self._features.enable_for(rejection, timeout)
+        rollout, needed = self._rollout, rejection.needed
+        await self._runtime.barrier(timeout)
+
+        def decided() -> bool:
+            older = any(0 < version < needed for version in rollout.versions().values())
+            return self._machine.version >= needed or older or rollout.manual
+
+        with suppress(TimeoutError):
+            await wait_for(self._runtime.until(decided), min(timeout / 2, _SWITCH_SECONDS))
+        if self._machine.version < needed:
+            obstacle = rollout.obstacle(needed) or "the switch is in progress"
+            raise WrongVersion(f"{rejection}: {obstacle}", needed)
+
+    # ---- Lines
+
+    def _line_up(self, ticket: Ticket) -> None:
+        """Put a command in line. One that a switch has made void gets its former place."""
+        insort(self._lines.setdefault(ticket.caller, []), ticket, key=attrgetter("number"))
+        self.waiting += 1
+        self._waiting_bytes += len(ticket.data)
+        ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
+        if self._reads.router is not None:
+            self._reads.router.wake = self.wake
+        self._start_errand(ticket)
+        self.wake()
+
+    def _leave(self, ticket: Ticket, error: BaseException | None = None) -> None:
+        self._lines[ticket.caller].remove(ticket)
+        if not self._lines[ticket.caller]:
+            del self._lines[ticket.caller]
+        self.waiting -= 1
+        self._waiting_bytes -= len(ticket.data)
+        for each in filter(None, (ticket.timer, ticket.task)):
+            each.cancel()
+        ticket.timer = ticket.task = None
+        if error is not None:
+            ticket.reply.finish(None, error)
+
+    def _expire(self, ticket: Ticket) -> None:
+        router, obstacle = self._reads.router, self._lines[ticket.caller][0].obstacle
+        why = (router and router.obstacle()) or ("" if obstacle == _CLOSED else obstacle)
+        self._leave(ticket, RequestTimeout(ticket.timeout, False, why))
+        if line := self._lines.get(ticket.caller):
+            line[0].obstacle = line[0].obstacle or obstacle
+
+    def _start_errand(self, ticket: Ticket) -> None:
+        async def run(errand: Callable[[], Awaitable[None]]) -> None:
+            try:
+                await errand()
+            except Exception as error:
+                self._leave(ticket, error)
+            ticket.task = None
+            self.wake()
+
+        if ticket.errand is not None:
+            ticket.task, ticket.errand = self._loop.create_task(run(ticket.errand)), None
+
+    def wake(self) -> None:
+        """Try the waiting commands again, outside the callbacks of the runtime."""
+        if self._lines and not self._is_awake:
+            self._is_awake = True
+            self._loop.call_soon(self._advance)
+
+    def _advance(self) -> None:
+        self._is_awake = False
+        callers = [*self._lines]
+        while callers:
+            callers = [each for each in callers if self._advance_line(each)]
+        if self._poll is not None:
+            self._poll.cancel()
+        self._poll = self._loop.call_later(_POLL_SECONDS, self.wake) if self._lines else None
+
+    def _advance_line(self, caller: object) -> bool:
+        """Try the first command of a line, and return whether another has taken its place."""
+        ticket = self._lines[caller][0]
+        # Only commands with equal timeouts share a bundle.
+        left = max(round(ticket.deadline - self._loop.time(), 2), 0.001)
+        try:
+            if not self._runtime.is_running:
+                raise Stopped("the replica is stopping")
+            if not ticket.reply.is_abandoned() and (ticket.task or not self._try(ticket, left)):
+                self._start_errand(ticket)
+                return False
+        except Exception as error:  # A validator can raise anything.
+            self._leave(ticket, error)
+        else:
+            self._leave(ticket)
+        return caller in self._lines
+
+    def reject(self, error: Exception) -> None:
+        """Fail the commands that wait for `is_open`."""
+        for line in [each.copy() for each in self._lines.values() if each[0].obstacle == _CLOSED]:
+            for ticket in line:
+                self._leave(ticket, error)
