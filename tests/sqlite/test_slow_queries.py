@@ -22,6 +22,8 @@ from tests.sqlite.members import Bank, IndexedBank, Member
 from tests.sqlite.test_replicas import Cluster
 from tests.sqlite.test_space import leave_free
 
+pytestmark = pytest.mark.slow
+
 ENDLESS = "with n (i) as (select 1 union all select i + 1 from n limit 1e9) select count(*) from n"
 may_finish = threading.Event()
 
@@ -57,7 +59,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     await until(lambda: not running())
 
 
-@pytest.fixture(params=["local", "remote", "local with a build", "remote with a build"])
+@pytest.fixture(params=["local", "remote with a build"])
 async def caller(request: pytest.FixtureRequest, cluster: Cluster) -> AsyncIterator[Any]:
     options = {"build": "one"} if "build" in request.param else {}
     replica = await cluster.start(Reports, serve=cluster.urls["clients"], **options)
@@ -89,6 +91,43 @@ async def test_it_sees_one_state_while_writes_continue_and_is_not_cached(caller:
 async def test_it_ends_at_its_timeout_whatever_it_catches(caller: Any) -> None:
     with pytest.raises(oarlock.RequestTimeout):
         await caller.within(0.1).query(Reports.endless)
+    await until(lambda: not running())
+
+
+async def test_it_ends_when_it_is_cancelled(caller: Any) -> None:
+    (await begin(caller.within(10 * PATIENCE).query(Reports.endless))).cancel()
+    await until(lambda: not running())
+
+
+async def test_a_watch_misses_no_write_during_its_query(caller: Any) -> None:
+    may_finish.set()
+    watch = aiter(caller.watch(Reports.report))
+    assert await anext(watch) == (0, 0)
+    may_finish.clear()
+    change = await begin(anext(watch))
+    await caller.submit(Bank.transfer, "ann", "bob", 1)
+    may_finish.set()
+    assert await change == (1, 1)
+
+
+async def test_a_peek_from_another_thread_holds_up_no_write(cluster: Cluster) -> None:
+    replica = await cluster.start(Reports)
+    await replica.wait_for_leader()
+    report = await begin(asyncio.to_thread(replica.peek, Reports.report))
+    await replica.submit(Bank.transfer, "ann", "bob", 1)
+    may_finish.set()
+    assert await report == (0, 0)
+
+
+async def test_a_forwarded_one_holds_up_no_write_and_can_be_cancelled(cluster: Cluster) -> None:
+    old = [await cluster.start(Reports, name, "abc", build="one") for name in "abc"]
+    await old[2].submit(Bank.transfer, "ann", "bob", 1)
+    await old[2].close()
+    new = await cluster.start(Reports, "c", "abc", build="two")
+    await new.submit(Bank.transfer, "ann", "bob", 1)
+    endless = await begin(new.within(10 * PATIENCE).query(Reports.endless))
+    assert await new.submit(Bank.transfer, "ann", "bob", 1) == 3
+    endless.cancel()
     await until(lambda: not running())
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from oarlock.errors import RequestTimeout, UsageError
@@ -83,7 +83,11 @@ class LoopAffinity:
         async def run() -> T:
             return function()
 
-        call = CrossThreadCall(self._loop, run).start()
+        return self.wait_for(run, timeout)
+
+    def wait_for(self, function: Callable[[], Awaitable[T]], timeout: float) -> T:
+        """Run a coroutine on the loop, from another thread. Raises `RequestTimeout`."""
+        call = CrossThreadCall(self._loop, function).start()
         if not call.wait(timeout):
             call.cancel()
             raise RequestTimeout(timeout, False, f"the event loop of {self._what} is busy")

@@ -137,8 +137,9 @@ class Frontend:
         return router.read(partial(self._query_here, run, max_staleness), elsewhere, timeout, is_brief=True)
 
     async def _query_here(self, run: Callable[[], Any], max_staleness: float, timeout: float) -> Any:
+        deadline = self._loop.time() + timeout
         await self.reads.barrier(timeout, max_staleness)
-        return await self.reads.read_current(run, timeout, max_staleness)
+        return await self.reads.read_current(run, timeout, max_staleness, deadline)
 
     async def _forward_query(
         self, router: Router, question: QueryCall, max_staleness: float, timeout: float

@@ -48,8 +48,10 @@ from oarlock.library.member.reachability import Reachability
 from oarlock.library.members import unseated
 from oarlock.library.methods import Methods
 from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_state
+from oarlock.library.remote.protocol.caller import GRACE_SECONDS
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
+from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.commands import CommandTable
 from oarlock.machine.declare import kind_of
 from oarlock.machine.values.calls import decode_call
@@ -279,7 +281,10 @@ class LocalAccess(MemberAccess):
         run = partial(
             run_query, question.machine, self._function_of(question), question.args, question.kwargs
         )
-        return self._own_loop.call(partial(self.frontend.reads.peek, run), timeout)
+        reads, loop = self.frontend.reads, self._own_loop
+        with suppress(QueryInterrupted):  # Only another thread can wait for a slow query.
+            return loop.call(partial(reads.peek, run, briefly=loop.runs and not loop.is_here), timeout)
+        return loop.wait_for(partial(reads.read_slowly, run, timeout), timeout + GRACE_SECONDS)
 
     def _function_of(self, question: QueryCall) -> Callable[..., Any]:
         """Return the function that answers a query, which the caller may have taken from a base class.

@@ -238,8 +238,18 @@ class Reads:
         # A peek cannot wait for a tick, so it judges deadlines by this member's estimate of the time.
         return (self.read_briefly if briefly else self.read)(query, QueryClock(self.time))
 
-    async def read_current(self, query: Callable[[], T], timeout: float, max_staleness: float = 0.0) -> T:
-        """Run a query after `barrier`. If a deadline may have passed, first advance the cluster time."""
+    async def read_current(
+        self,
+        query: Callable[[], T],
+        timeout: float,
+        max_staleness: float = 0.0,
+        deadline: float | None = None,
+    ) -> T:
+        """Run a query after `barrier`. If a key or lease may have expired, first advance the cluster time.
+
+        Args:
+            deadline: When the timeout expires on the loop's clock, if it has begun earlier.
+        """
         called = math.inf
         try:
             while True:
@@ -255,7 +265,7 @@ class Reads:
                     return self.read_briefly(query, QueryClock(self.machine.time))
         except QueryInterrupted:
             pass
-        return await self.read_slowly(query, timeout)
+        return await self.read_slowly(query, timeout if deadline is None else deadline - self._loop.time())
 
     async def read_slowly(self, query: Callable[[], T], timeout: float) -> T:
         """Run a query that was interrupted. It needs no tick, because nothing in a database expires."""

@@ -177,6 +177,7 @@ class _Read(msgspec.Struct, frozen=True):
     with_age: bool
     after: int
     request: Query
+    deadline: float
 
 
 class _Pending(msgspec.Struct, eq=False):
@@ -521,7 +522,15 @@ class Connection(asyncio.Protocol):
         query = self._reads.methods.prepare_query(request.call, FRAME_BYTES_MAX)
         is_current = self._machine.applied_index >= request.after
         max_staleness = request.max_staleness if request.max_staleness > 0 and is_current else 0.0
-        return _Read(query, timeout, max_staleness, request.max_staleness != 0, request.after, request)
+        return _Read(
+            query,
+            timeout,
+            max_staleness,
+            request.max_staleness != 0,
+            request.after,
+            request,
+            self._loop.time() + timeout,
+        )
 
     async def _route_query(self, router: Router, request: Query, timeout: float) -> Result:
         async def here(left: float) -> Result:
@@ -540,7 +549,13 @@ class Connection(asyncio.Protocol):
         """Finish a query in a task. With builds, it starts over there, so that it follows a switch."""
         if (router := self._router) is None:
             return self.continue_in_task(pending, partial(rest, read))
-        self.continue_in_task(pending, partial(self._route_query, router, read.request, read.timeout))
+        self.continue_in_task(
+            pending, partial(self._route_query, router, read.request, self._time_left(read))
+        )
+
+    def _time_left(self, read: _Read) -> float:
+        """A client leaves a member that does not report the timeout of a slow query in time."""
+        return max(round(read.deadline - self._loop.time(), 2), 0.001)
 
     def _after_barrier(self, pending: _Pending, read: _Read, error: BaseException | None) -> None:
         if self._pending.get(pending.number) is not pending:
@@ -569,7 +584,7 @@ class Connection(asyncio.Protocol):
         self._check_includes(read.after)
         await self._drain()  # first, so that results do not pile up for a client that does not read
         return await self._queries.result_of(
-            read.query, read.timeout, read.max_staleness, self._writable, read.with_age
+            read.query, self._time_left(read), read.max_staleness, self._writable, read.with_age
         )
 
     # ---- Other requests

@@ -87,7 +87,7 @@ class SlowQueries:
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise RequestTimeout(round(timeout, 2), False, _TOO_SLOW) from None
+            raise RequestTimeout(max(round(timeout, 2), 0.0), False, _TOO_SLOW) from None
         finally:
             self._pending -= 1
 

@@ -32,6 +32,8 @@ from oarlock.library.member.queries import Queries
 from oarlock.library.member.queue_lists import QueueLists, QueuesWait, decode_queues_wait
 from oarlock.library.member.reads import Reads
 from oarlock.library.methods import PreparedQuery
+from oarlock.library.results import Draft
+from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS
 from oarlock.machine.clock import QueryClock, has_passed
 from oarlock.machine.topics import TopicsOf, is_claim, scope_of, supplied_with
@@ -63,6 +65,8 @@ _COUNT_ITEMS = "queue_waiting"
 """The query on which the workers of a named queue wait."""
 _SLOW_SECONDS, _SLOW_FACTOR = 0.002, 4
 """After a slow round of query evaluations, the member pauses proportionally, so as not to starve commands."""
+_READ_SECONDS = 60.0
+"""How long the query of a group may take, which is as long as a watch waits for its first result."""
 _EXPEDITED_ENTRIES, _EXPEDITE_SECONDS = 1000, 1.0
 """For how many entries a follower requests prompt commit updates, and how often it resends the request."""
 
@@ -99,7 +103,7 @@ class _Group:
         self.woken = 0
         """How many woken workers have yet to claim their item."""
         self.reading: asyncio.Task[None] | None = None
-        """Encodes a long result."""
+        """Runs a slow query, or encodes a long result."""
         self.outdated = False
         """Whether the result may have changed since `reading` began."""
         self.lists = 0
@@ -195,26 +199,36 @@ class Waits:
         # The workers of a queue form one group, wherever they run.
         query = reads.methods.prepare_query(call, FRAME_BYTES_MAX if writable or rationed else None)
         if not known:
+            deadline = self._loop.time() + timeout
             await reads.barrier(timeout)
+            timeout = max(deadline - self._loop.time(), 0.001)
         while writable is not None and not writable.is_set():
             await writable.wait()
         if not known:
             return (await self.queries.result_of(query, timeout, writable=writable)).value
         if self._stopped:
             raise Stopped(_STOPPED)
-        result = reads.read(query.run, clock := QueryClock(self._machine.time))
+        result = self._draft(query, clock := QueryClock(self._machine.time))
         read_at = self._machine.changed_at
-        if not isinstance(result, bytes):
+        if result is not None and not isinstance(result, bytes):
             del result  # The draft would use memory while this caller waits for its turn.
             result = await self._read_large(query, writable)
-        if digest(result) != known:
+        if result is not None and digest(result) != known:
             return result
         self._check_room(1)
         group = self._group(query, rationed)
         self._set_validity(group, min(group.valid_until, clock.valid_until))  # others may be due already
-        if self._machine.changed_at != read_at:  # A command has run while a long result was encoded.
+        # The group runs a slow query. And a command may have run while a long result was encoded.
+        if result is None or self._machine.changed_at != read_at:
             self._mark(group)
         return await self._park({group: known}, timeout)
+
+    def _draft(self, query: PreparedQuery, clock: QueryClock) -> Draft | None:
+        """Run a query, or return None if it is too slow for the event loop."""
+        try:
+            return self._reads.read_briefly(query.run, clock)
+        except QueryInterrupted:
+            return None
 
     def _check_room(self, count: int) -> None:
         if self._stopped:
@@ -410,7 +424,7 @@ class Waits:
             group.outdated, group.valid_until = True, math.inf
             return
         try:
-            result = self._reads.read(group.query.run, clock := QueryClock(self._machine.time))
+            result = self._draft(group.query, clock := QueryClock(self._machine.time))
         except Exception as error:
             group.valid_until = math.inf
             self._fail([group], error)
@@ -433,11 +447,11 @@ class Waits:
 
     async def _read_large(self, query: PreparedQuery, writable: asyncio.Event | None = None) -> bytes:
         """Return a result that has to be encoded in slices, or raise `UsageError` if it is too large."""
-        timeout = self._reads.runtime.limits.request_timeout
+        timeout = max(self._reads.runtime.limits.request_timeout, _READ_SECONDS)
         return (await self.queries.result_of(query, timeout, writable=writable)).value
 
     async def _evaluate_large(self, group: _Group) -> None:
-        """Finish `_evaluate` for a large result. Callers that arrive meanwhile may know a newer one."""
+        """Finish `_evaluate` for a large or slow result. Later callers may know a newer one."""
         waiters, began = group.waiters.copy(), self._loop.time()
         try:
             result = await self._read_large(group.query)
