@@ -143,6 +143,21 @@ async def test_their_number_is_bounded(cluster: Cluster, monkeypatch: pytest.Mon
     assert await asyncio.gather(*reports) == [(0, 0)] * 6
 
 
+async def test_a_burst_does_not_keep_the_event_loop(cluster: Cluster) -> None:
+    replica = await cluster.start(Reports)
+    await replica.wait_for_leader()
+    slow, counts = replica._access.frontend.reads._slow, [0]
+    reports = asyncio.gather(*(replica.query(Reports.report) for _ in range(10)))
+    quick = asyncio.ensure_future(replica.query(Bank.last_id))
+    async with asyncio.timeout(PATIENCE):
+        while not quick.done():
+            await asyncio.sleep(0)
+            counts.append(slow._pending)
+    may_finish.set()
+    await reports
+    assert len(set(counts)) > 5
+
+
 async def test_it_ends_with_its_member(cluster: Cluster) -> None:
     replica = await cluster.start(Reports)
     endless = await begin(replica.query(Reports.endless))

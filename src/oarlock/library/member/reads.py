@@ -253,6 +253,9 @@ class Reads:
         called = math.inf
         try:
             while True:
+                if self._slow.has_interrupted:
+                    deadline = deadline or self._loop.time() + timeout
+                    await self._slow.wait_for_attempt(deadline - self._loop.time())
                 result, due = self.read_until(query, max_staleness)
                 if due == math.inf:
                     return result

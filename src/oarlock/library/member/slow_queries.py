@@ -10,8 +10,8 @@ The simulator's clock stands still during a query, so it never gets here.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import TypeVar
@@ -44,6 +44,10 @@ class SlowQueries:
     Args:
         clock: Returns the time in seconds, and advances during a callback of the event loop.
         check_readable: Raises if the state must not be read.
+
+    Attributes:
+        has_interrupted: Whether a query was slow in this iteration of the event loop. Others are then
+            interrupted at their first statement, so that a burst of slow ones cannot keep the loop.
     """
 
     def __init__(
@@ -52,6 +56,8 @@ class SlowQueries:
         self._machine, self._clock, self._check_readable = machine, clock, check_readable
         self._loop = asyncio.get_running_loop()
         self._threads = asyncio.Semaphore(THREADS_MAX)
+        self._turn = asyncio.Lock()
+        self.has_interrupted = False
         self._pending = self._looks = 0
         self._deadline = self._interrupted_at = float("-inf")
 
@@ -63,15 +69,22 @@ class SlowQueries:
     def _is_late(self) -> bool:
         self._looks += 1
         if self._looks == 1:  # Most queries end before the second look.
-            return False
+            return self.has_interrupted
         now = self._clock()
         if self._looks == 2:
             patience = _PATIENCE_SHARE * (now - self._interrupted_at)
             self._deadline = now + min(max(patience, _PATIENCE_SECONDS_MIN), _PATIENCE_SECONDS_MAX)
         if self._looks < _LOOKS_MIN or now < self._deadline:
             return False
-        self._interrupted_at = now
+        self._interrupted_at, self.has_interrupted = now, True
+        self._loop.call_soon(setattr, self, "has_interrupted", False)
         return True
+
+    async def wait_for_attempt(self, timeout: float) -> None:
+        """Wait until `has_interrupted` is false, so that a quick query needs no thread."""
+        async with _within(timeout), self._turn:
+            while self.has_interrupted:  # noqa: ASYNC110 (it ends with the next iteration)
+                await asyncio.sleep(0)
 
     async def run(self, query: Callable[[], T], timeout: float) -> T:
         """Run a query in a thread, until the timeout or until this call is cancelled."""
@@ -79,15 +92,11 @@ class SlowQueries:
             raise Busy(f"{PENDING_MAX} slow queries are already pending: give them an index, or retry later")
         self._pending += 1
         try:
-            async with asyncio.timeout(timeout) as limit:
+            async with _within(timeout):
                 while True:
                     with suppress(QueryInterrupted):  # The database is being migrated or replaced.
                         return await self._run_once(query)
                     await asyncio.sleep(_RETRY_SECONDS)
-        except TimeoutError:
-            if not limit.expired():
-                raise
-            raise RequestTimeout(max(round(timeout, 2), 0.0), False, _TOO_SLOW) from None
         finally:
             self._pending -= 1
 
@@ -135,3 +144,14 @@ class SlowQueries:
             pin.close()
             raise Busy(f"a slow query needs a thread, but cannot get one ({error}): retry later") from None
         return pin
+
+
+@asynccontextmanager
+async def _within(timeout: float) -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(timeout) as limit:
+            yield
+    except TimeoutError:
+        if not limit.expired():  # The query itself has raised it.
+            raise
+        raise RequestTimeout(max(round(timeout, 2), 0.0), False, _TOO_SLOW) from None
