@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from oarlock.cli.failure import Failure
 
 if TYPE_CHECKING:
-    import asyncio
+    pass
 
 Result = TypeVar("Result")
 
@@ -22,12 +22,7 @@ def run_async(main: Coroutine[Any, Any, Result]) -> Result:
     """
     import asyncio
 
-    try:
-        import uvloop
-
-        factory: Callable[[], asyncio.AbstractEventLoop] | None = uvloop.new_event_loop
-    except ImportError:
-        factory = None
+    from oarlock.host.concurrency.runner import fastest_runner
 
     async def cancellable() -> Result:
         task = asyncio.current_task()
@@ -36,7 +31,7 @@ def run_async(main: Coroutine[Any, Any, Result]) -> Result:
                 asyncio.get_running_loop().add_signal_handler(number, task.cancel)
         return await main
 
-    with asyncio.Runner(loop_factory=factory) as runner:
+    with fastest_runner() as runner:
         try:
             return runner.run(cancellable())
         except asyncio.CancelledError:

@@ -7,10 +7,11 @@ import gc
 import logging
 import os
 import signal
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from typing import Any, Protocol
 
 from oarlock.errors import RequestError, Stopped
+from oarlock.host.concurrency.runner import fastest_runner
 from oarlock.host.descriptors import raise_limit
 from oarlock.host.logs import EXIT_SECONDS, configure_logging
 from oarlock.host.malloc_tuning import keep_freed_memory
@@ -150,13 +151,7 @@ def run_process(main: Coroutine[Any, Any, int], log_level: str) -> int:
     keep_freed_memory()
     log_stream = configure_logging(log_level)
     raise_limit()
-    try:
-        import uvloop
-
-        factory: Callable[[], asyncio.AbstractEventLoop] | None = uvloop.new_event_loop
-    except ImportError:
-        factory = None
-    with asyncio.Runner(loop_factory=factory) as runner:
+    with fastest_runner() as runner:
         try:
             code = runner.run(main)
         finally:

@@ -8,6 +8,7 @@ import logging
 import os
 import socket
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO, cast
@@ -15,6 +16,7 @@ from typing import Any, BinaryIO, cast
 import msgspec
 
 from oarlock.errors import OarlockError, UsageError
+from oarlock.host.concurrency.runner import fastest_runner
 from oarlock.host.forks import keep_from_children
 from oarlock.host.standard_streams import fill_standard_streams
 from oarlock.library import type_reference
@@ -60,7 +62,10 @@ def main() -> None:
     logging.basicConfig()  # no effect if the program has configured logging
     with socket.socket(fileno=listener) as listening:
         try:
-            asyncio.run(_run(machine, start, directory, listening))
+            with fastest_runner() as runner:
+                # `has_application_threads` knows Oarlock's threads by their names, and uvloop gives none.
+                runner.get_loop().set_default_executor(ThreadPoolExecutor(thread_name_prefix="oarlock"))
+                runner.run(_run(machine, start, directory, listening))
         finally:
             remove_socket(directory)
 
