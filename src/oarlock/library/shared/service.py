@@ -66,6 +66,7 @@ class SharedService(Service):
         self._timer = self._loop.call_later(self._linger, self._exit.set)
         self._update: StatusUpdate | None = None
         self._updated_at = 0.0
+        self._checked_sources: tuple[object, ...] = ()
 
     async def serve(self, listener: socket.socket) -> None:
         """Serve workers until none has been connected for a while, or the member cannot continue."""
@@ -158,7 +159,8 @@ class SharedService(Service):
     def _before_response(self, error: BaseException | None) -> bool:
         if isinstance(error, Stopped) and self._exiting and not self._access.removed.done():
             return False
-        self._current_update()  # before the response, so that a worker sees a change that it has made
+        if self._view_sources() != self._checked_sources:
+            self._current_update()  # before the response, so that a worker sees a change that it has made
         return True
 
     def _stop_lingering(self) -> None:
@@ -197,9 +199,24 @@ class SharedService(Service):
     def _epoch(self) -> int | None:
         return self._access.epoch if self.frontend.features.logged else None
 
+    def _view_sources(self) -> tuple[object, ...]:
+        """Return what the view depends on, apart from the unreachable members, which only a timer changes."""
+        runtime = self.frontend.runtime
+        raft = runtime.raft
+        return (
+            raft.term,
+            raft.leader_id,
+            raft.configuration,
+            raft.committed_configuration,
+            runtime.is_cut_off,
+            self._access.removed.done(),
+            self._epoch,
+        )
+
     def _current_update(self) -> StatusUpdate:
         """Return the member's status, and send it to all workers if the cluster view has changed."""
         update, access = self._update, self._access
+        self._checked_sources = self._view_sources()
         if (
             update is None
             or (update.view, update.epoch) != (access.view(), self._epoch)
