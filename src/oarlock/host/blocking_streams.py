@@ -1,4 +1,4 @@
-"""`Stream`: a TCP or TLS connection on which the calling thread or greenlet waits.
+"""`Stream`: a TCP, TLS or Unix connection on which the calling thread or greenlet waits.
 
 The socket is a native one that never blocks, and TLS runs in memory. So a stream belongs to no thread and no
 gevent hub, and it reads while it writes. A signal handler may raise any exception while a stream is in use,
@@ -59,7 +59,8 @@ class Stream:
             raise _from_system(error) from None
         keep_from_children(self._socket)
         self._socket.setblocking(False)
-        self._socket.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
+        if family in (_socket.AF_INET, _socket.AF_INET6):
+            self._socket.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
         self._socket.connect_ex(address)  # A failure shows at the first write.
         self._poll = None
         """Waits until the socket is readable, unless that needs `_wait`."""

@@ -97,8 +97,8 @@ def wait(ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = 
 def drive(access: Access, ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = None) -> R:
     """Like `wait`, but run the function in the calling thread if its member is in another process.
 
-    The function may only await `relay`, and the requests of `access`. Those of a remote client usually do
-    their I/O in this thread, too.
+    The function may only await `relay`, and the requests of `access`. Those usually do their I/O in this
+    thread, too.
     """
     if not access.is_elsewhere or asyncio._get_running_loop() is not None:
         return wait(ask, unless_allowed(access, instead), timeout)

@@ -4,29 +4,23 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Generator, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self, TypeVar, cast, overload
 from weakref import WeakSet
 
-from oarlock.errors import OarlockError, UsageError
-from oarlock.host.clock import monotonic
-from oarlock.host.concurrency.relay import is_inline
-from oarlock.library.access import Decode
+from oarlock.errors import UsageError
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.named.client.by_name import ByName
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.endpoints import Endpoints
+from oarlock.library.remote.failover import FailoverLink
 from oarlock.library.remote.failures import known_to
 from oarlock.library.remote.interface import Interface
-from oarlock.library.remote.lane import Detour
 from oarlock.library.remote.messages import (
     GetConfiguration,
-    Request,
     decode_configuration,
 )
-from oarlock.library.remote.pool import PooledLink
 from oarlock.library.remote.settings import find_endpoints
 from oarlock.machine import Machine, StateMachine
 from oarlock.machine.byte_commands import is_machine, stand_in
@@ -41,7 +35,7 @@ from_environment: WeakSet[RemoteAccess] = WeakSet()
 """The clients that were given no endpoints, and that the pytest fixture therefore redirects."""
 
 
-class RemoteAccess(LinkAccess[PooledLink]):
+class RemoteAccess(LinkAccess[FailoverLink]):
     """Provides access to a cluster through any member that is reachable over TCP."""
 
     def __init__(self, interface: Interface, endpoints: Endpoints, timeout: float) -> None:
@@ -49,55 +43,11 @@ class RemoteAccess(LinkAccess[PooledLink]):
         self.endpoints = endpoints
         self._find_class = known_to(interface.machines.values())
 
-    def _new_link(self) -> PooledLink:
-        return PooledLink(self.endpoints, self._find_class, self._seen)
+    def _new_link(self) -> FailoverLink:
+        return FailoverLink(self.endpoints, self._find_class, self._seen)
 
     async def start(self) -> None:
         await self._connect(self._timeout)
-
-    async def submit(self, command: bytes, decode: Decode, timeout: float) -> Any:
-        if not is_inline():
-            return decode(await self._submit_on_link(command, timeout, timeout))
-        deadline = monotonic() + timeout
-        link = self._usable_link() or await self._connected_link(timeout)
-        try:
-            return decode(await link.pool.submit(command, timeout, deadline))
-        except Detour:
-            pass
-        try:
-            encoded = await self._submit_on_link(command, timeout, deadline - monotonic())
-        except OarlockError:
-            raise
-        except BaseException:  # This thread's next command may begin before the link notes the interruption.
-            link.unanswered = object()
-            raise
-        return decode(encoded)
-
-    async def _read(self, request: Callable[[float], Request], timeout: float) -> bytes:
-        if not is_inline():
-            return await self.ask(request, timeout, repeat=True)
-        deadline = monotonic() + timeout
-        link = self._usable_link() or await self._connected_link(timeout)
-        with suppress(Detour):
-            return await link.pool.read(
-                lambda lane: lane.ask(request, timeout, repeat=True, deadline=deadline), deadline
-            )
-        return await self._on_link(lambda link: link.ask(request, timeout, repeat=True, deadline=deadline))
-
-    def _usable_link(self) -> PooledLink | None:
-        """Return the link, whose member the lanes use, if it has one."""
-        link = self._link
-        if link is None or link.process != os.getpid() or self._closed or link.is_closing:
-            return None
-        return None if link.channel is None else link
-
-    async def _connected_link(self, timeout: float) -> PooledLink:
-
-        async def connect(link: PooledLink) -> PooledLink:
-            await link.connected(timeout)
-            return link
-
-        return await self._on_link(connect)
 
     async def redirect(self, endpoints: Endpoints) -> None:
         """Forget the cluster, and use another one from the next request on. Call this on `loop`."""

@@ -16,12 +16,21 @@ from functools import partial
 
 from oarlock.errors import OarlockError, UsageError, WireError
 from oarlock.host.addresses import Address
+from oarlock.host.blocking_streams import Broken, Stream
+from oarlock.host.clock import monotonic
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.endpoints import Endpoints, describe_problem
 from oarlock.library.remote.failures import FindClass
-from oarlock.library.remote.link import Link
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, Heartbeat, WaitForLeader
-from oarlock.library.remote.protocol.failover import CALLS_PER_CONNECTION, Failover, Superseded, as_heartbeat
+from oarlock.library.remote.pool import PooledLink
+from oarlock.library.remote.protocol.conversation import Conversation
+from oarlock.library.remote.protocol.failover import (
+    CALLS_PER_CONNECTION,
+    Failover,
+    Superseded,
+    as_heartbeat,
+    objection,
+)
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.protocol.survey import HEAD_START_SECONDS, Survey
 
@@ -32,7 +41,7 @@ _REJECTED_SECONDS = 1.0
 """How long calls fail at once after a rejection, before they wait for the next round."""
 
 
-class FailoverLink(Link):
+class FailoverLink(PooledLink):
     """A remote client's connection to one member at a time."""
 
     request_bytes_max = REQUEST_BYTES_MAX
@@ -132,14 +141,14 @@ class FailoverLink(Link):
         heartbeat, endpoints = as_heartbeat(notice, self.find_class), self.endpoints
         if isinstance(heartbeat, Exception):
             return channel.abort(heartbeat)
-        if (objection := self.failover.objection(heartbeat, endpoints.all)) is not None:
+        if (reason := self.failover.objection(heartbeat, endpoints.all)) is not None:
             if (
                 self.seen.cluster_id in (0, heartbeat.cluster_id)
                 and heartbeat.problem
                 and not endpoints.learned
             ):
                 endpoints.learn(address, heartbeat.endpoints)
-            channel.abort(objection)
+            channel.abort(reason)
         elif channel is self.channel:
             self._adopt(address, channel, heartbeat)
         elif self.is_connected:
@@ -188,6 +197,24 @@ class FailoverLink(Link):
         """Find out now whether the cluster was rolled back, because the writes of others will hide that."""
         with suppress(OarlockError):
             await self.ask(lambda left: WaitForLeader(left, self.seen.index), _CONNECT_SECONDS, repeat=True)
+
+    # ---- Lanes
+
+    def open_lane(self, model: Channel) -> tuple[Stream, Conversation]:
+        address, endpoints = self.failover.address, self.endpoints
+        if model.peer is None or address is None:
+            raise Broken("the link has no socket")
+        stream = Stream(*model.peer, endpoints.context if address.tls else None, address.host)
+        stream.write(endpoints.greeting(optional=True))
+        return stream, Conversation(monotonic())
+
+    def approves(self, model: Channel, notice: object) -> bool:
+        heartbeat = as_heartbeat(notice, self.find_class)
+        return not isinstance(heartbeat, Exception) and objection(self.seen, heartbeat) is None
+
+    def after_lane_call(self) -> None:
+        if self._note_call():
+            self.loop.call_soon_threadsafe(self.move_to_leader)
 
     # ---- Surveys
 
@@ -247,7 +274,7 @@ class FailoverLink(Link):
 
     # ---- The move to the leader
 
-    def note_call(self) -> bool:
+    def _note_call(self) -> bool:
         """Count a call, in any thread. Return whether it is time for `move_to_leader`."""
         if self._leader is None:
             return False
@@ -261,7 +288,7 @@ class FailoverLink(Link):
     def _after_call(self, connection: Channel) -> None:
         if self._standby:
             self._finish_move()
-        elif self.note_call():
+        elif self._note_call():
             self.move_to_leader()
 
     def _finish_move(self) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 import os
 import time
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -26,10 +27,9 @@ from oarlock.host.concurrency.relay import relay
 from oarlock.library.access import claiming
 from oarlock.library.exactly_once import Attempts, attempt_seconds
 from oarlock.library.remote.channel import Channel
-from oarlock.library.remote.failover import FailoverLink
+from oarlock.library.remote.link import Link
 from oarlock.library.remote.messages import (
     HEARTBEAT_SECONDS,
-    REQUEST_BYTES_MAX,
     Request,
     Result,
     Submit,
@@ -37,7 +37,7 @@ from oarlock.library.remote.messages import (
 )
 from oarlock.library.remote.protocol.caller import GRACE_SECONDS, TRUSTED_SECONDS, Caller
 from oarlock.library.remote.protocol.conversation import SILENCE_SECONDS, Conversation, Deadlines
-from oarlock.library.remote.protocol.failover import Superseded, as_heartbeat, objection
+from oarlock.library.remote.protocol.failover import Superseded
 from oarlock.library.remote.protocol.seen import View
 from oarlock.machine import encode_in_session, encode_keep_alive
 
@@ -52,6 +52,21 @@ _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 1.0, 60.0
 
 class Detour(Exception):
     """No lane can make this call now, so the link has to. Nothing was done."""
+
+
+class LaneLink(Link):
+    """A link that lanes can follow. Any thread may call these methods."""
+
+    @abstractmethod
+    def open_lane(self, model: Channel) -> tuple[Stream, Conversation]:
+        """Begin another connection and its handshake, to the member of one of the link's. Raises `Broken`."""
+
+    @abstractmethod
+    def approves(self, model: Channel, notice: object) -> bool:
+        """Process an unsolicited message on such a connection, and return whether it can still be used."""
+
+    def after_lane_call(self) -> None:
+        """Called after each request of a lane that has needed the leader."""
 
 
 class Backoff:
@@ -85,18 +100,13 @@ class BlockingChannel:
         model: The link's connection to the same member.
     """
 
-    def __init__(self, link: FailoverLink, model: Channel) -> None:
-        address, endpoints = link.failover.address, link.endpoints
-        if model.peer is None or address is None:
-            raise Broken("the link has no socket")
+    def __init__(self, link: LaneLink, model: Channel) -> None:
         self.model = model
-        self.conversation = Conversation(monotonic())
         self.is_closed = self._is_greeted = False
         self._is_clean = False
         """Whether all that was sent is answered, and all that was read is processed."""
         self._link = link
-        self._stream = Stream(*model.peer, endpoints.context if address.tls else None, address.host)
-        self._stream.write(endpoints.greeting(optional=True))
+        self._stream, self.conversation = link.open_lane(model)
 
     def greet(self, deadline: float) -> bool:
         """Wait for the verdict on the handshake, and return whether the member can be used."""
@@ -115,7 +125,7 @@ class BlockingChannel:
         while before != self.conversation.received_at and not self.is_closed:
             before = self.conversation.received_at
             self._read(0.0)
-        self._is_clean = not self.is_closed and monotonic() < self.conversation.silent_at()
+        self._is_clean = not self.is_closed and not self._is_silent(monotonic())
         return self._is_clean
 
     def abort(self) -> None:
@@ -148,11 +158,15 @@ class BlockingChannel:
             now = monotonic()  # It is read before the socket, in case this process is frozen in between.
             if (response := self._read(min(until - now, _CHECK_SECONDS), number)) is not None:
                 return response
-            if now >= conversation.silent_at() or self._has_link_left(now):
+            if self._is_silent(now) or self._has_link_left(now):
                 self.abort()
             elif now >= (until := conversation.gives_up_at(deadlines)):
                 break
         return None
+
+    def _is_silent(self, now: float) -> bool:
+        """Whether the heartbeats are overdue. A shared member sends a lane none."""
+        return self._link.has_other_members and now >= self.conversation.silent_at()
 
     def _has_link_left(self, now: float) -> bool:
         """Whether the link has given the member up, which it may notice first. A transfer continues."""
@@ -177,8 +191,7 @@ class BlockingChannel:
         return response
 
     def _on_notice(self, notice: object) -> None:
-        heartbeat = as_heartbeat(notice, self._link.find_class)
-        if isinstance(heartbeat, Exception) or objection(self._link.seen, heartbeat) is not None:
+        if not self._link.approves(self.model, notice):
             self.abort()
         self._is_greeted = True
 
@@ -204,14 +217,11 @@ class Lane(Caller[BlockingChannel, Serials]):
         used_at: When a call last began, on `monotonic`.
     """
 
-    request_bytes_max = REQUEST_BYTES_MAX
-    has_other_members = True
     time = staticmethod(monotonic)
 
-    def __init__(
-        self, link: FailoverLink, backoff: Backoff, is_transferring: Callable[[float], bool]
-    ) -> None:
+    def __init__(self, link: LaneLink, backoff: Backoff, is_transferring: Callable[[float], bool]) -> None:
         super().__init__(link.find_class, link.seen)
+        self.request_bytes_max, self.has_other_members = link.request_bytes_max, link.has_other_members
         self.channel: BlockingChannel | None = None
         self.unfinished: bytes | None = None
         self.used_at = 0.0
@@ -275,8 +285,7 @@ class Lane(Caller[BlockingChannel, Serials]):
         return self._is_pool_transferring(monotonic())
 
     def _after_call(self, connection: BlockingChannel) -> None:
-        if self._link.note_call():
-            self._link.loop.call_soon_threadsafe(self._link.move_to_leader)
+        self._link.after_lane_call()
 
     # ---- The session
 
@@ -315,7 +324,7 @@ class Lane(Caller[BlockingChannel, Serials]):
         self.unfinished = numbered = session.number(command)
         request = Submit(numbered, seconds, view.index)
         deadlines = Deadlines(now + seconds + GRACE_SECONDS, limit, limit + overtime)
-        response = channel.exchange_now(request, deadlines, REQUEST_BYTES_MAX)
+        response = channel.exchange_now(request, deadlines, self.request_bytes_max)
         if isinstance(response, Result):
             self.confirmed_at = sent_at
             view.note(response.index)

@@ -24,10 +24,8 @@ from oarlock.host.clock import monotonic
 from oarlock.library.access import Claim, claiming
 from oarlock.library.exactly_once import ATTEMPT_SECONDS, Attempts
 from oarlock.library.remote.channel import Channel
-from oarlock.library.remote.endpoints import Endpoints
-from oarlock.library.remote.failover import FailoverLink
 from oarlock.library.remote.failures import Failure, FindClass
-from oarlock.library.remote.lane import Backoff, Detour, Lane
+from oarlock.library.remote.lane import Backoff, Detour, Lane, LaneLink
 from oarlock.library.remote.protocol.caller import SESSION_SECONDS
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.machine import encode_close
@@ -64,7 +62,7 @@ class Pool:
         abandoned: The IDs of the sessions that have to be closed before the next command.
     """
 
-    def __init__(self, link: FailoverLink) -> None:
+    def __init__(self, link: LaneLink) -> None:
         self.is_used = False
         self.abandoned: set[int] = set()
         self._link = link
@@ -238,11 +236,11 @@ class Pool:
             task.result()
 
 
-class PooledLink(FailoverLink):
-    """The link of a remote client, with the pool of its process."""
+class PooledLink(LaneLink):
+    """A link, with the pool of its process."""
 
-    def __init__(self, endpoints: Endpoints, find_class: FindClass, seen: Seen) -> None:
-        super().__init__(endpoints, find_class, seen)
+    def __init__(self, find_class: FindClass, seen: Seen) -> None:
+        super().__init__(find_class, seen)
         self.pool = Pool(self)
         self._closing_abandoned: asyncio.Task[None] | None = None
 

@@ -6,17 +6,23 @@ import asyncio
 import logging
 import os
 import socket
+from bisect import insort
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from typing import NoReturn, cast
 
 from msgspec.structs import replace
 
 from oarlock.errors import OarlockError, RequestTimeout, Stopped, UsageError
+from oarlock.host.blocking_streams import Broken, Stream
+from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.host.concurrency.cleanups import shielded
+from oarlock.host.concurrency.loop_affinity import running_loop
 from oarlock.host.forks import keep_from_children
 from oarlock.host.web_servers import is_worker_recycled
 from oarlock.library import type_reference
@@ -27,11 +33,14 @@ from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.failures import Failure, any_imported
 from oarlock.library.remote.interface import Interface
-from oarlock.library.remote.link import Link
-from oarlock.library.remote.messages import Listen, NextCommands, encode, frame
+from oarlock.library.remote.messages import Listen, NextCommands, Request, Result, encode, frame
+from oarlock.library.remote.pool import PooledLink
+from oarlock.library.remote.protocol.caller import GRACE_SECONDS
+from oarlock.library.remote.protocol.conversation import LARGE_BYTES, Conversation, Deadlines
 from oarlock.library.remote.protocol.seen import Seen
+from oarlock.library.shared.loop_channel import LoopChannel
 from oarlock.library.shared.messages import Hello, Start, StatusUpdate, decode_batch, decode_response
-from oarlock.library.shared.rendezvous import connect
+from oarlock.library.shared.rendezvous import connect, socket_path
 from oarlock.library.source_code import code_of, source_files
 from oarlock.library.type_reference import Program, TypeReference
 from oarlock.machine import MachineAdapter
@@ -54,6 +63,8 @@ _EXITING_SECONDS = 0.1
 """How long to wait for an exiting member process to stop listening. The wait grows with each attempt."""
 _RELEASE_SECONDS = 600.0
 """How long a worker waits for the member's stop, which may hand over a large state and write a snapshot."""
+READS_PER_CONNECTION = 20
+"""A loop gets its own connection after so many reads, because some servers start a loop for each request."""
 
 _started: set[SharedAccess] = set()
 """A program may start a member only to keep it running, and drop the `Replica`."""
@@ -62,25 +73,35 @@ Removals = dict[asyncio.AbstractEventLoop, asyncio.Future[str]]
 """The future of `Replica.removed` on each loop that has asked for it."""
 
 
-class SharedLink(Link):
+class SharedLink(PooledLink):
     """A worker's connection to the member's process.
 
     Attributes:
-        update: The member's latest report; None before the first connection.
-        updated_at: When that report arrived, on the event loop's clock.
+        updated_at: When the link's latest report arrived, on the event loop's clock.
     """
 
     def __init__(self, directory: Path, start: Start, seen: Seen, removals: Removals) -> None:
         super().__init__(any_imported, seen)
-        self.update: StatusUpdate | None = None
+        self._updates: list[StatusUpdate] = []
         self.updated_at = 0.0
         self._removals = removals
         self._directory = directory
         self._start = encode(start)
         self._greeting = frame(0, start.greeting)
+        self._optional_greeting = frame(0, replace(start.greeting, files={}, optional=True))
+        self._path = ""
+        self._loop_channel: LoopChannel | None = None
+        self._reader: asyncio.AbstractEventLoop | None = None
+        self._relayed_reads = 0
+        """How many reads in a row `_reader` has passed to the link."""
         self._accepted: Channel | None = None
         self._batches: dict[int, asyncio.Task[CommandBatch]] = {}
         """The requests for commands by their index. Listeners that are equally far share one."""
+
+    @property
+    def update(self) -> StatusUpdate | None:
+        """The member's latest report on any connection of this process; None before the first."""
+        return self._updates[-1] if self._updates else None
 
     @property
     def is_silent(self) -> bool:
@@ -114,6 +135,8 @@ class SharedLink(Link):
     async def _use_process(self) -> bool:
         """Connect to the member, starting it if necessary. On disconnect, return whether it was usable."""
         connection = await connect(self._directory, self._start)
+        with suppress(OSError):  # The member has exited already.
+            self._path = socket_path(self._directory)
         channel = Channel(self._greeting, self._on_notice, decode_response)
         try:
             await self.loop.create_unix_connection(lambda: channel, sock=connection)
@@ -167,7 +190,10 @@ class SharedLink(Link):
                 )
             )
         elif isinstance(notice, StatusUpdate):
-            self.update, self.updated_at = notice, self.loop.time()
+            if self._accepted is not channel:
+                self._updates = [notice]
+            _keep_latest(self._updates, notice)
+            self.updated_at = self.loop.time()
             if notice.epoch is not None and self.seen.enter(notice.epoch):
                 self._after_restore()
             for loop, future in self._removals.copy().items() if notice.removed else ():
@@ -176,6 +202,72 @@ class SharedLink(Link):
             if self._accepted is not channel:
                 self._accepted = channel
                 self._accept(channel)
+
+    def _disconnected(self, channel: Channel) -> None:
+        super()._disconnected(channel)
+        if self._loop_channel is not None:
+            self._loop_channel.discard()
+
+    # ---- The connections of other threads
+
+    def _allows_optional(self, update: StatusUpdate | None) -> bool:
+        """Whether a member can get further connections. Only the link follows it into another epoch."""
+        if update is None or not update.number:  # compat-peer: 0.7, which takes each connection for a worker
+            return False
+        return update.epoch is not None and update.epoch == self.seen.epoch
+
+    def open_lane(self, model: Channel) -> tuple[Stream, Conversation]:
+        if not self._allows_optional(self.update):
+            raise Broken("the member takes no further connections")
+        stream = Stream(socket.AF_UNIX, self._path, None, "")
+        stream.write(self._optional_greeting)
+        return stream, Conversation(monotonic(), decode_response)
+
+    def approves(self, model: Channel, notice: object) -> bool:
+        updates = self._updates  # It is read first, because the link replaces it after `model` has ended.
+        if model.is_closed or not isinstance(notice, StatusUpdate):
+            return False
+        _keep_latest(updates, notice)
+        return self._allows_optional(notice)
+
+    async def read_directly(self, request: Request, deadline: float) -> bytes | None:
+        """Try a request without effect on the running loop. Return None if the link has to make it."""
+        loop, channel, view = asyncio.get_running_loop(), self._loop_channel, self.seen.view
+        if channel is None or channel.loop is not loop or not channel.is_ready:
+            self._note_relayed_read(loop)
+            return None
+        if view.rollback is not None or channel.conversation.schema_checksum != self.seen.guard.checksum:
+            return None
+        limit = loop.time() + request.timeout + GRACE_SECONDS
+        try:
+            response = await channel.exchange(request, Deadlines(limit, limit, limit), LARGE_BYTES)
+        except UsageError:  # The request would fill the socket.
+            return None
+        if isinstance(response, Result):
+            view.note(response.index)
+            return response.value
+        if response is not None or monotonic() >= deadline:  # The application may control its loop's clock.
+            self._on_mishap(channel, request, response, view, request.timeout, repeat=True)
+        return None
+
+    def _note_relayed_read(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Give the process's one `LoopChannel` to a loop that keeps reading, unless another has it."""
+        self._relayed_reads = self._relayed_reads + 1 if loop is self._reader else 1
+        self._reader, former, model = loop, self._loop_channel, self.channel
+        if (
+            self._relayed_reads % READS_PER_CONNECTION
+            or model is None
+            or not self._allows_optional(self.update)
+        ):
+            return
+        if former is not None:
+            if former.loop.is_running() and not former.is_closed:
+                return
+            former.discard()
+        with suppress(OSError):
+            self._loop_channel = LoopChannel(
+                self._path, self._optional_greeting, partial(self.approves, model)
+            )
 
     # ---- Listeners
 
@@ -313,10 +405,21 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
             return ended(status, "its process does not answer")
         return status
 
+    async def _read_on_loop(self, request: Callable[[float], Request], timeout: float) -> bytes:
+        link, deadline = self._usable_link(), monotonic() + timeout
+        if link is not None and link.loop is not running_loop():
+            result = await link.read_directly(request(timeout), deadline)
+            if result is not None:
+                return result
+        return await self._on_link(lambda link: link.ask(request, timeout, repeat=True, deadline=deadline))
+
     def listen(self) -> Future[int]:
         self.check()
         # The request is on its way before any later command of this process, which the listener has to get.
-        return asyncio.run_coroutine_threadsafe(self._use_link(SharedLink.listen), self.loop())
+        listening = asyncio.run_coroutine_threadsafe(self._use_link(SharedLink.listen), self.loop())
+        self._ahead.add(listening)
+        listening.add_done_callback(self._ahead.discard)
+        return listening
 
     async def next_commands(self, after: int) -> CommandBatch:
         return await self._on_link(lambda link: link.next_commands(after))
@@ -326,6 +429,12 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
             "a shared Replica cannot do this, because its member runs in another process: to run a job in "
             "one process of the cluster, use replica.lock(name).run(job)"
         )
+
+
+def _keep_latest(updates: list[StatusUpdate], update: StatusUpdate) -> None:
+    """Reduce a list to the latest report, in any thread and without a lock: see `View.note`."""
+    insort(updates, update, key=attrgetter("number"))
+    del updates[:-1]
 
 
 def _latest(link: SharedLink | None) -> StatusUpdate:

@@ -45,6 +45,8 @@ class Hello(msgspec.Struct, frozen=True):
     """With a build: the worker's `imported_files`."""
     may_overlap: bool = True
     """Whether the worker's successor may start before the worker has exited, as in a reload of gunicorn."""
+    optional: bool = False
+    """Whether this is a worker's further connection. It keeps no member running, and gets no heartbeats."""
 
     @classmethod
     def of(cls, machine: TypeReference, assembly: Assembly, code: int = 0) -> Hello:
@@ -100,6 +102,8 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     """See `Heartbeat.interface`. Oarlock 0.4 sends `Heartbeat.schema`."""
     level: int = 0
     """See `Heartbeat.level`."""
+    number: int = 0
+    """Counts the reports of one process. It is 0 before Oarlock 0.8, which knows no `Hello.optional`."""
 
 
 decode_response: Callable[[bytes], object] = msgpack_decoder(Result | Failure | StatusUpdate).decode  # type: ignore[arg-type]

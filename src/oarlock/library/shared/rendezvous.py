@@ -64,6 +64,12 @@ async def connect(directory: Path, start: bytes) -> socket.socket:
     return connection
 
 
+def socket_path(directory: Path) -> str:
+    """Return the address of the member's socket. Raises `OSError`."""
+    path = directory / "SOCKET"
+    return os.readlink(path) if path.is_symlink() else os.fspath(path)
+
+
 def remove_socket(directory: Path) -> None:
     """Remove the socket of a process that has exited, or is about to."""
     path = directory / "SOCKET"
@@ -83,7 +89,7 @@ def _try_to_connect(directory: Path) -> socket.socket | None:
     try:
         if os.path.lexists(path):
             connection.setblocking(False)
-            connection.connect(os.readlink(path) if path.is_symlink() else os.fspath(path))
+            connection.connect(socket_path(directory))
             return connection
     except (FileNotFoundError, ConnectionRefusedError, BlockingIOError):
         pass  # the process was killed or is exiting, or the backlog is full

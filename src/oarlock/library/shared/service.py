@@ -10,19 +10,23 @@ import asyncio
 import logging
 import signal
 import socket
+from collections.abc import Iterable
 from typing import cast
 
 from msgspec.structs import replace
 
-from oarlock.errors import DECODE_ERRORS, Stopped, UsageError
+from oarlock.errors import DECODE_ERRORS, Busy, Stopped, UsageError
+from oarlock.host.descriptors import open_files_max
 from oarlock.host.forks import keep_from_children
 from oarlock.library.access import ClusterView
+from oarlock.library.member.listener import OPTIONAL_SESSIONS_BELOW
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.member.service import Connection, Service
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, Listen, ListenerRequest, encode, frame
 from oarlock.library.shared.messages import Hello, StatusUpdate, decode_greeting
 from oarlock.library.source_code import code_of
 from oarlock.machine.levels import LEVEL
+from oarlock.machine.values.calls import Call
 from oarlock.node.parting import may_pass_vote
 from oarlock.wire.framing import FRAME_BYTES_MAX
 
@@ -92,6 +96,8 @@ class SharedService(Service):
             ) from None
         self._greeting.check(worker)
         connection.admin = self._access
+        if worker.optional:
+            return self._accept_optional(connection)
         self._codes[connection] = worker.code
         self._builds[connection] = worker.build_with(self._files)
         if worker.may_overlap:
@@ -104,6 +110,14 @@ class SharedService(Service):
         if not self._exiting:
             self.release_worker()
             connection.notify(frame(0, self._current_update()))
+        self.connections[connection] = None
+
+    def _accept_optional(self, connection: Connection) -> None:
+        # Most descriptors are kept for the workers' first connections, and for the member's files.
+        if self._exiting or len(self.connections) >= open_files_max() // 4:
+            raise Busy("the shared member takes no further connections of its workers")
+        connection.optional = True
+        connection.notify(frame(0, self._current_update()))
         self.connections[connection] = None
 
     def closed(self, connection: Connection) -> None:
@@ -147,6 +161,11 @@ class SharedService(Service):
 
     def knows_epoch(self, connection: Connection) -> bool:
         return connection not in self._early
+
+    async def open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
+        if connection.optional and self.frontend.machine.session_count >= OPTIONAL_SESSIONS_BELOW:
+            raise Busy("the cluster keeps its remaining sessions for ordinary connections")
+        return await super().open_session(connection, call, data, timeout)
 
     async def answer_listener(self, request: ListenerRequest, timeout: float) -> bytes:
         if isinstance(request, Listen):
@@ -222,17 +241,17 @@ class SharedService(Service):
             or (update.view, update.epoch) != (access.view(), self._epoch)
             or access.removed.done() != bool(update.removed)
         ):
-            return self._broadcast_update()
+            return self._send_update(self.connections)
         return update
 
     async def _send_updates(self) -> None:
         while True:
             self._current_update()
             if self._loop.time() >= self._updated_at + HEARTBEAT_SECONDS:
-                self._broadcast_update()
+                self._send_update(each for each in self.connections if not each.optional)
             await asyncio.sleep(_POLL_SECONDS)
 
-    def _broadcast_update(self) -> StatusUpdate:
+    def _send_update(self, connections: Iterable[Connection]) -> StatusUpdate:
         view = cast(ClusterView, self._access.view())  # the member has started
         removed = self._access.removed.result() if self._access.removed.done() else ""
         update = StatusUpdate(
@@ -243,7 +262,10 @@ class SharedService(Service):
             self._epoch,
             self.frontend.interface_checksum,
             LEVEL,
+            1 if self._update is None else self._update.number + 1,
         )
         self._update, self._updated_at = update, self._loop.time()
-        self.broadcast(frame(0, update))
+        message = frame(0, update)
+        for connection in connections:
+            connection.notify(message)
         return update
