@@ -2,8 +2,9 @@
 
     shop.py objects|SQLite NAME DIRECTORY PEERS SETTINGS
 
-SETTINGS are further arguments of `Replica`, as JSON. A member prints whether it leads. For each line of
-input, it then runs a load, and prints the result.
+SETTINGS are further arguments of `Replica`, as JSON. With `"blocking": true`, the callers are threads that
+use `oarlock.sync`. A member prints whether it leads. For each line of input, it then runs a load, and prints
+the result.
 """
 
 import asyncio
@@ -12,15 +13,17 @@ import json
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
 import pydantic
 
 import oarlock
+import oarlock.sync
 
 ITEMS, STOCK = 1000, 10**9
 
@@ -131,12 +134,46 @@ async def run_load(
     return next(numbers), time.monotonic() - began
 
 
-async def run_member(kind: str, name: str, directory: str, peers: str, settings: str) -> None:
-    shop = SHOPS[kind]
-    replica = oarlock.Replica(
-        shop(), name=name, data_dir=directory, initial_cluster=peers, **json.loads(settings)
-    )
-    async with replica:
+def run_blocking_load(
+    replica: oarlock.sync.Replica, shop: Any, name: str, seconds: float
+) -> tuple[int, float]:
+    """Do the same as `run_load`, with a thread for each caller."""
+    load, known, numbers = LOADS[name], new_order(), itertools.count()
+    replica.submit(shop.place, 0, known)
+    began = time.monotonic()
+
+    def call_repeatedly(_: int) -> None:
+        while time.monotonic() < began + seconds:
+            number = next(numbers)
+            if load.items:
+                replica.submit(shop.place, number % load.items, new_order())
+            else:
+                replica.query(shop.find, known.id)
+
+    with ThreadPoolExecutor(load.callers) as threads:
+        list(threads.map(call_repeatedly, range(load.callers)))
+    return next(numbers), time.monotonic() - began
+
+
+def report(result: tuple[int, float], *, has_same_role: bool) -> None:
+    if not has_same_role:
+        raise RuntimeError("the leader has changed during the load")
+    print(json.dumps(result), flush=True)
+
+
+def run_blocking_member(shop: Any, options: dict[str, Any]) -> None:
+    with oarlock.sync.Replica(shop(), **options) as replica:
+        replica.wait_for_leader(60)
+        if leads := replica.is_leader:
+            replica.submit(shop.fill)
+        print(json.dumps(leads), flush=True)
+        for line in sys.stdin:
+            result = run_blocking_load(replica, shop, *json.loads(line))
+            report(result, has_same_role=replica.is_leader == leads)
+
+
+async def run_member(shop: Any, options: dict[str, Any]) -> None:
+    async with oarlock.Replica(shop(), **options) as replica:
         await replica.wait_for_leader(60)
         if leads := replica.is_leader:
             await replica.submit(shop.fill)
@@ -144,10 +181,16 @@ async def run_member(kind: str, name: str, directory: str, peers: str, settings:
         place, find = partial(replica.submit, shop.place), partial(replica.query, shop.find)
         while line := await asyncio.to_thread(sys.stdin.readline):
             result = await run_load(place, find, *json.loads(line))
-            if replica.is_leader != leads:
-                raise RuntimeError("the leader has changed during the load")
-            print(json.dumps(result), flush=True)
+            report(result, has_same_role=replica.is_leader == leads)
+
+
+def main(kind: str, name: str, directory: str, peers: str, settings: str) -> None:
+    options = {"name": name, "data_dir": directory, "initial_cluster": peers, **json.loads(settings)}
+    if options.pop("blocking", False):
+        run_blocking_member(SHOPS[kind], options)
+    else:
+        asyncio.run(run_member(SHOPS[kind], options))
 
 
 if __name__ == "__main__":
-    asyncio.run(run_member(*sys.argv[1:]))
+    main(*sys.argv[1:])
