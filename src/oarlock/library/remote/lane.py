@@ -322,7 +322,7 @@ class Lane(Caller[BlockingChannel, Serials]):
             return self.submit(command, timeout, deadline)
         seconds, limit = attempt_seconds(timeout, deadline - now), deadline + GRACE_SECONDS
         self.unfinished = numbered = session.number(command)
-        request = Submit(numbered, seconds, view.index)
+        request = Submit(numbered, seconds, view.index, deadline - now)
         deadlines = Deadlines(now + seconds + GRACE_SECONDS, limit, limit + overtime)
         response = channel.exchange_now(request, deadlines, self.request_bytes_max)
         if isinstance(response, Result):
