@@ -96,6 +96,7 @@ class SharedService(Service):
             ) from None
         self._greeting.check(worker)
         connection.admin = self._access
+        connection.has_same_code = worker.code == self._access.code
         if worker.optional:
             return self._accept_optional(connection)
         self._codes[connection] = worker.code
