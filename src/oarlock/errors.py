@@ -308,6 +308,8 @@ class Busy(RequestError):
     _lasting = False
     """Whether a retry may never succeed, as at the limits on waiting callers and on disk space. This is no
     subclass, because clients of 0.2 would not recognize one."""
+    _is_final = False
+    """Whether a session must not repeat the command, which would then run after its caller's later ones."""
 
 
 class OutOfSpace(Busy):

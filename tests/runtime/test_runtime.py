@@ -152,6 +152,20 @@ async def test_the_outcome_of_a_lost_batch_is_unknown() -> None:
         assert await follower.runtime.submit(b"next") == 1
 
 
+async def test_a_command_that_is_lost_with_its_leader_is_not_overtaken() -> None:
+    async with Cluster() as cluster:
+        follower, leader = await cluster.follower(), await cluster.leader()
+        runtime, term = follower.runtime, follower.runtime.term
+        runtime._proposals._keeps_order = True
+        leader.transport.lose = lambda message: isinstance(message, Propose)
+        first = asyncio.create_task(runtime.submit(b"first"))
+        await asyncio.sleep(0.1)
+        moving = asyncio.create_task(leader.runtime.transfer_leadership(runtime.node_id))
+        await runtime.until(lambda: runtime.term > term)
+        await asyncio.gather(first, moving, runtime.submit(b"second"))
+        assert follower.machine.commands == [b"first", b"second"]
+
+
 async def test_requests_do_not_circulate_after_a_leader_has_stepped_down() -> None:
     """Regression test: requests circulated between it and the last follower that considered it the leader."""
     async with Cluster(size=5) as cluster:

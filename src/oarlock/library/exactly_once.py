@@ -45,6 +45,11 @@ def attempt_seconds(timeout: float, left: float) -> float:
     return min(left, max(ATTEMPT_SECONDS, timeout / 5))
 
 
+def patience_behind(attempt: float) -> float:
+    """Return how long a call may have left at most, given the timeout of one of its attempts."""
+    return attempt if attempt < 0.95 * ATTEMPT_SECONDS else 5 * attempt
+
+
 def timeout_of(seconds: float, outcome_unknown: bool, *, in_transit: bool) -> RequestTimeout:
     """Return the error for a timeout, which is not the cluster's fault if data was still in transit."""
     if not in_transit:
@@ -105,7 +110,7 @@ class Attempts:
             except Refused:
                 raise
             except Busy as error:
-                if (left <= pause or error._lasting) and not self.maybe_applied:
+                if (left <= pause or error._lasting or error._is_final) and not self.maybe_applied:
                     raise
                 if left <= pause:
                     break

@@ -38,6 +38,7 @@ from oarlock.machine import (
     encode_keep_alive,
     name_of_part,
 )
+from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.parts import locate
 from oarlock.machine.values.calls import decode_call, encode_decoded, spec_of_command
@@ -48,6 +49,8 @@ R = TypeVar("R")
 P = ParamSpec("P")
 
 _RESUME = "resume the session with `resume_session` of a Replica that runs here"
+_RENEW, _RESERVED = f"{LOCKS}renew", 8
+"""Some of the commands in flight are reserved for the renewals of locks, which must not wait for others."""
 _NO_TIMEOUT = contextlib.nullcontext()
 
 
@@ -116,7 +119,8 @@ class Session(Generic[M]):
         self._request_timeout = patience
         self._outstanding: dict[int, None] = {}
         """The serial numbers of the commands in flight, oldest first."""
-        self._capacity = asyncio.Semaphore(OUTSTANDING_MAX - 1)
+        self._capacity = asyncio.Semaphore(OUTSTANDING_MAX - 1 - _RESERVED)
+        self._reserve = asyncio.Semaphore(_RESERVED)
         self._used = True
         """Whether a command was sent since `_keep_alive` last checked."""
         self._ended: str | None = None
@@ -195,12 +199,14 @@ class Session(Generic[M]):
         Raises:
             Refused: The command was not executed. The command can be retried with a new serial number.
         """
+        decoded = decode_call(call)
+        capacity = self._reserve if decoded.name == _RENEW and self._capacity.locked() else self._capacity
         try:
-            async with asyncio.timeout_at(deadline) if self._capacity.locked() else _NO_TIMEOUT:
-                await self._capacity.acquire()
+            async with asyncio.timeout_at(deadline) if capacity.locked() else _NO_TIMEOUT:
+                await capacity.acquire()
         except TimeoutError:
             raise RequestTimeout(request_timeout, outcome_unknown=False) from None
-        serial, decoded = self.next_serial, decode_call(call)
+        serial = self.next_serial
         self.next_serial += 1
         self._outstanding[serial] = None
 
@@ -218,7 +224,7 @@ class Session(Generic[M]):
             raise
         finally:
             del self._outstanding[serial]
-            self._capacity.release()
+            capacity.release()
 
     async def close(self) -> None:
         """Close the session. Idempotent. If there is no leader, the session is left to expire."""

@@ -41,6 +41,7 @@ from oarlock.machine import Command, Machine, TakesLong
 from oarlock.raft import EntryKind, Raft, Ready
 from oarlock.raft.messages import InstallSnapshot
 from oarlock.raft.types import Entry, Index, NodeId, Snapshot, StoredSnapshot
+from oarlock.runtime.apply_pace import SLICE_SECONDS, ApplyPace
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.gate import Gate
@@ -55,6 +56,10 @@ _log = logging.getLogger("oarlock.runtime")
 
 _SPACE_SECONDS = 1.0
 """Retry interval while the disk is full."""
+_SPENT_MAX = SLICE_SECONDS / 2
+"""After applying for this many seconds, another slice would keep the event loop for too long."""
+_REST_SECONDS = 0.001
+"""The pause between slices. Unlike `call_soon`, it lets an exchange of several iterations finish."""
 _HELD_BYTES_MAX = 256 << 20
 """Memory limit for a halted member's unapplied entries. The member stops when it exceeds this limit."""
 _ENTRY_BYTES = 200
@@ -72,6 +77,7 @@ class Applier:
     Args:
         on_configuration: called when a configuration was committed.
         on_term: called before the first entries of a term are applied, while the log still has them.
+        pace: if given, entries are applied in slices, between which the event loop does its other work.
 
     Attributes:
         halted: the error that halted the member, or None.
@@ -89,6 +95,7 @@ class Applier:
     events: ClusterEvents
     on_configuration: Callable[[], None]
     on_term: Callable[[], None] = lambda: None
+    pace: ApplyPace | None = None
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
@@ -101,6 +108,8 @@ class Applier:
         self._waiting: deque[Ready] = deque()
         """The Readys that wait while an earlier batch runs in a worker thread, or waits for disk space."""
         self._pauses = 0
+        self._spent = 0.0
+        """The seconds that slices have taken since the event loop last had its turn."""
         self._batch_end: Index = 0
         self._stopped = False
         self.halted: OarlockError | None = None
@@ -114,15 +123,23 @@ class Applier:
         if ready.install is None and not ready.committed and ready.fetch is None and not ready.take_snapshot:
             return
         if self._task is None and not self._pauses:
+            self._spent = 0.0
             self._process(ready)
-            if self._waiting:
+            if self._waiting or self._spent >= _SPENT_MAX:
                 self._process_waiting()
         else:
             self._waiting.append(ready)
 
     def _process_waiting(self) -> None:
-        while self._waiting and self._task is None and not self._pauses:
-            self._process(self._waiting.popleft())
+        while self._task is None and not self._pauses:
+            if self._spent >= _SPENT_MAX:
+                self._spent = 0.0
+                self.pause()
+                asyncio.get_running_loop().call_later(_REST_SECONDS, self.unpause)
+            elif self._waiting:
+                self._process(self._waiting.popleft())
+            else:
+                break
 
     @property
     def is_applying(self) -> bool:
@@ -157,6 +174,12 @@ class Applier:
             replace(ready, install=None, committed=rest, committed_bytes=ready.committed_bytes - size)
         )
         return replace(ready, committed=first, committed_bytes=size, fetch=None, take_snapshot=False)
+
+    def _slice(self, ready: Ready) -> Ready:
+        if self.pace is None or self.halted is not None:
+            return ready
+        count = self.pace.slice_size()
+        return self._split(ready, count) if count < len(ready.committed) else ready
 
     def halt(self, error: OarlockError) -> None:
         """Stop applying entries, and fail the pending requests."""
@@ -220,9 +243,10 @@ class Applier:
     def _add_held(self, held: list[Ready], after: int) -> None:
         for ready in held:
             rest = tuple(entry for entry in ready.committed if entry.index > after)
-            self.add(
+            self._waiting.append(
                 msgspec.structs.replace(ready, committed=rest, install=None, fetch=None, take_snapshot=False)
             )
+        self._process_waiting()
 
     def _hold(self, ready: Ready) -> None:
         self._held.append(ready)
@@ -252,6 +276,8 @@ class Applier:
                 self._task = asyncio.get_running_loop().create_task(self._install_later(ready, ready.install))
                 return
             self._install(ready.install)
+        if len(ready.committed) > 1:
+            ready = self._slice(ready)
         if ready.committed and self._gate is not None and self.halted is None:
             if not (count := self._gate.admit(ready.committed)):
                 self.halt(StandsBy(self._gate.reason))
@@ -279,6 +305,9 @@ class Applier:
             self.halt(error)
             self._hold(ready)
         else:
+            if self.pace is not None and commands:
+                self._spent += (seconds := self._clock() - began)
+                self.pace.applied(len(commands), seconds, self.raft.log.commit_index - commands[-1].index)
             self._applied(ready, commands, ours, began, results)
 
     def _applied(

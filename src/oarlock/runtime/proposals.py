@@ -124,6 +124,7 @@ class Proposals:
         grace: returns for how many seconds a proposal that was sent may currently outlast its timeout.
         on_overdue: gets the request of each proposal that times out after it was sent, and the term in which
             it was sent. It is called before the proposal's callback.
+        keeps_order: whether proposals wait for those of an earlier term, which may have to be sent again.
     """
 
     def __init__(
@@ -136,7 +137,10 @@ class Proposals:
         batch_bytes_max: int,
         grace: Callable[[], float] = lambda: 0.0,
         on_overdue: Callable[[Any, Term], None] = lambda request, term: None,
+        keeps_order: bool = False,
     ) -> None:
+        self._keeps_order = keeps_order
+        self._ordered_in: Term = 0
         self._grace = grace
         self._on_overdue = on_overdue
         self._origin = origin
@@ -241,6 +245,10 @@ class Proposals:
     def send(self, raft: Raft, now: float) -> None:
         """Append the queued proposals if this member is the leader, or forward them to a known leader."""
         self._seal()
+        if self._keeps_order and self._ordered_in != raft.term:
+            if any(_QUEUED < each.sent_in < raft.term for each in self._waiting.values()):
+                return
+            self._ordered_in, self.queued = raft.term, deque(sorted(self.queued))
         while self.queued and raft.leader_id != NOBODY and raft.term > self._refused_in:
             bundles, commands = self._next_batch(raft.term)
             if not bundles:

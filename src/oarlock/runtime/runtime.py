@@ -18,6 +18,7 @@ from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, R
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
 from oarlock.runtime.addresses import PeerAddresses
 from oarlock.runtime.applier import Applier, StandsBy
+from oarlock.runtime.apply_pace import ApplyPace
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents, EventHistory
 from oarlock.runtime.conditions import ConditionWaiters
@@ -148,6 +149,9 @@ class Runtime:
         self._group = group
         self._host = msgspec.structs.replace(host or Host(), wake=self._wake, fail=self.fail)
         self._clock = self._host.clock
+        self.pace = ApplyPace(self._clock)
+        self._runs_application = getattr(machine, "gate", None) is not None
+        """Whether the commands are a program's own, which can take any time, and have to keep their order."""
         self.in_thread = self._host.in_thread
         self.limits = limits or RuntimeLimits()
         self._admission = founding
@@ -178,6 +182,7 @@ class Runtime:
             batch_bytes_max=self.limits.batch_bytes_max,
             grace=lambda: backlog_seconds if self.has_backlog else 0.0,
             on_overdue=lambda request, term: self.on_overdue(request, term),
+            keeps_order=self._runs_application,
         )
         self._reads = Reads(
             random.getrandbits(48), count_max=self.limits.reads_max, retry_after=config.election_timeout
@@ -320,6 +325,7 @@ class Runtime:
             events=self._events,
             on_configuration=self._on_configuration,
             on_term=self._on_commit,
+            pace=self.pace if self._runs_application else None,
         )
         self._ready_loop = ReadyLoop(
             raft,
@@ -423,6 +429,17 @@ class Runtime:
             on_done(None, error)
         else:
             ready_loop.schedule()
+
+    def has_room(self) -> bool:
+        """Whether another command fits into the window: see `oarlock.runtime.apply_pace`."""
+        count, window = self._proposals.count, self.pace.window
+        raft = (self._ready_loop or self).raft
+        lag = raft.log.commit_index - raft.applied_index  # It includes the commands of other members.
+        if not count or (count < window and lag < 2 * window):
+            return True
+        if not lag:
+            self.pace.widen()
+        return False
 
     def check_pending(self, count: int, size: int) -> None:
         """Raise `Busy` if commands that wait outside the runtime have reached the limits, with its own."""

@@ -78,6 +78,7 @@ async def test_small_commands_that_are_pending_do_not_keep_a_large_one_out(membe
     def propose(data):
         return member._access.frontend.submit(data, bytes, 60.0)
 
+    member._access.frontend.runtime.pace.window = 1000
     pending = [propose(small) for _ in range(100)]
     limit.check(decode_call(large), len(large))
     pending.append(propose(large))

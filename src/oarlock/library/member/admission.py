@@ -2,12 +2,15 @@
 
 A command is proposed at once, without a task, unless something stands in its way. It then waits in its
 caller's *line*, and the caller's later commands wait behind it. The lines take turns.
+
+Under overload, the obstacle is a full window (`oarlock.runtime.apply_pace`). The excess thus waits here,
+where it can still be refused, and where renewals can pass it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from bisect import insort
+from bisect import bisect_left, insort
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -25,11 +28,11 @@ from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.member.builds.router import ELSEWHERE
 from oarlock.library.member.disk_limit import DiskLimit
 from oarlock.library.member.features import Features
+from oarlock.library.member.overload import Overload, refusal, renewals_in
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
 from oarlock.library.member.replies import AwaitedReply, Reply, Ticket
-from oarlock.machine.built_in.extensions import LOCKS, NotEnabled
-from oarlock.machine.built_in.sessions import KEEP_ALIVE, OPEN
+from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, decode_call
 from oarlock.machine.values.reader import ENCODED_TAG
@@ -41,7 +44,11 @@ _SWITCH_SECONDS = 2.0
 _POLL_SECONDS = 0.02
 """How soon the lines notice the end of an obstacle that does not wake them."""
 _CLOSED = "this member is not ready for commands"
-_RENEWALS = frozenset({OPEN, KEEP_ALIVE, f"{LOCKS}renew"})
+_FULL = "earlier commands are still pending"
+_ATTEMPT_SHARE, _RETURN_SECONDS = 0.6, 1.0
+"""An attempt that has waited for this share of its timeout ends, rather than time out in the log. Its session
+repeats it at once, and its place is kept for so many seconds."""
+_number = attrgetter("number")
 
 
 class Admission:
@@ -71,13 +78,16 @@ class Admission:
         self._numbers = count()
         self._poll: asyncio.TimerHandle | None = None
         commands = reads.machine.commands
+        self._overload, self._renewals = Overload(reads.runtime), renewals_in(commands)
+        self._away: dict[tuple[object, int, int], Ticket] = {}
+        self._runtime.pace.on_slice = self._after_slice
         self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
         self._takes_records = any(each.spec.takes_records for each in commands.by_name.values())
         self._leveled = not commands.lowest_level or any(each.count(".") > 1 for each in commands.machines)
 
     def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""
-        is_clear = self.is_open and self._peers.uniform and not self._lines
+        is_clear = self.is_open and self._peers.uniform and not self._lines and self._runtime.has_room()
         if is_clear and self._reads.router is None and not self._needs_check(data):
             # Such a command neither waits nor comes back, and a ticket would be much of its cost.
             future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
@@ -91,8 +101,16 @@ class Admission:
     def enter(self, ticket: Ticket, catch_up: Callable[[], Awaitable[None]] | None = None) -> None:
         """Propose a command, forward it, or put it in line. Raises if it is refused at once."""
         ticket.number, ticket.deadline = next(self._numbers), self._loop.time() + ticket.timeout
-        if ticket.call.name in _RENEWALS:  # A lease must not expire behind its holder's other commands.
-            ticket.caller = ticket.caller, ticket.call.name
+        # A lease must not expire behind its holder's other commands, and a retry may only fetch its outcome.
+        call = ticket.call
+        if call.name in self._renewals or (
+            self._lines and self._machine.has_outcome(call.session, call.serial)
+        ):
+            ticket.caller, ticket.is_urgent = (ticket.caller, call.name), True
+        if earlier := self._away.get(_identity(ticket)) if self._away else None:
+            ticket.number, ticket.obstacle, ticket.errand = earlier.number, _FULL, catch_up
+            self._leave(earlier)
+            return self._line_up(ticket)
         if catch_up is not None:
             ticket.obstacle, ticket.errand = "the member is behind", catch_up
         elif ticket.caller not in self._lines:
@@ -100,8 +118,17 @@ class Admission:
                 return
         elif self.is_open and self._needs_probe(ticket):
             self._check(ticket)  # The probes of a line run side by side.
-        self._runtime.check_pending(self.waiting, self._waiting_bytes)
+        self._check_limits(ticket)
         self._line_up(ticket)
+
+    def _check_limits(self, ticket: Ticket) -> None:
+        """Raise `Busy` if too many commands wait, or if this one would wait for too long."""
+        self._runtime.check_pending(self.waiting, self._waiting_bytes)
+        line = self._lines.get(ticket.caller) or [ticket]
+        if self._lines and line[0].obstacle == _FULL and self._runtime.leader_id:
+            # The lines take turns, so the others delay this command by an unknown amount, perhaps not at all.
+            seconds = max(ticket.timeout, ticket.patience)
+            self._overload.check(len(line), seconds, seconds)
 
     def _try(self, ticket: Ticket, timeout: float) -> bool:
         """Send a command on its way, or note its obstacle and return False. Raises if it is refused."""
@@ -110,7 +137,7 @@ class Admission:
         if router is not None and route == ELSEWHERE:
             router.forward(ticket)
             return True
-        ticket.obstacle = "the cluster is still starting" if route is None else self._obstacle()
+        ticket.obstacle = "the cluster is still starting" if route is None else self._obstacle(ticket)
         if route is None or ticket.obstacle or (checked := self._check(ticket)) is None:
             return False
         call, entry = checked
@@ -123,10 +150,12 @@ class Admission:
             self._proposer.start_local(entry, reply.finish, timeout)
         return True
 
-    def _obstacle(self) -> str:
+    def _obstacle(self, ticket: Ticket) -> str:
         if not (self._peers.known or self._machine.extensions.tenure.build):
             return secret_mismatch(self._runtime) or "a majority of the members has not started"
-        return "" if self.is_open else _CLOSED
+        if not self.is_open:
+            return _CLOSED
+        return "" if self._overload.has_room() or ticket.is_urgent else _FULL
 
     # ---- Checks
 
@@ -210,33 +239,53 @@ class Admission:
 
     def _line_up(self, ticket: Ticket) -> None:
         """Put a command in line. One that a switch has made void gets its former place."""
-        insort(self._lines.setdefault(ticket.caller, []), ticket, key=attrgetter("number"))
+        if not self._lines:
+            self._overload.begin()
+        insort(self._lines.setdefault(ticket.caller, []), ticket, key=_number)
         self.waiting += 1
         self._waiting_bytes += len(ticket.data)
-        ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
+        if ticket.patience > ticket.timeout + _POLL_SECONDS:
+            ticket.timer = self._loop.call_at(
+                ticket.deadline - (1 - _ATTEMPT_SHARE) * ticket.timeout, self._end_attempt, ticket
+            )
+        else:
+            ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
         if self._reads.router is not None:
             self._reads.router.wake = self.wake
         self._start_errand(ticket)
         self.wake()
 
     def _leave(self, ticket: Ticket, error: BaseException | None = None) -> None:
-        self._lines[ticket.caller].remove(ticket)
-        if not self._lines[ticket.caller]:
-            del self._lines[ticket.caller]
+        line = self._lines.pop(ticket.caller)
+        del line[bisect_left(line, ticket.number, key=_number)]
+        if line:
+            self._lines[ticket.caller] = line  # It has had its turn.
+            line[0].obstacle = line[0].obstacle or ticket.obstacle
         self.waiting -= 1
         self._waiting_bytes -= len(ticket.data)
-        for each in filter(None, (ticket.timer, ticket.task)):
-            each.cancel()
+        for each in (ticket.timer, ticket.task):
+            if each is not None:
+                each.cancel()
         ticket.timer = ticket.task = None
-        if error is not None:
+        if ticket.is_away:
+            self._away.pop(_identity(ticket), None)
+        elif error is not None:
             ticket.reply.finish(None, error)
 
     def _expire(self, ticket: Ticket) -> None:
         router, obstacle = self._reads.router, self._lines[ticket.caller][0].obstacle
-        why = (router and router.obstacle()) or ("" if obstacle == _CLOSED else obstacle)
-        self._leave(ticket, RequestTimeout(ticket.timeout, False, why))
-        if line := self._lines.get(ticket.caller):
-            line[0].obstacle = line[0].obstacle or obstacle
+        # A window also fills while there is no quorum, which is no overload.
+        is_overloaded = obstacle == _FULL and self._runtime.pace.idle_seconds < ticket.timeout / 2
+        why = (router and router.obstacle()) or ("" if obstacle in (_CLOSED, _FULL) else obstacle)
+        self._leave(ticket, refusal() if is_overloaded else RequestTimeout(ticket.timeout, False, why))
+
+    def _end_attempt(self, ticket: Ticket) -> None:
+        if self._lines[ticket.caller][0].obstacle != _FULL or ticket.task or ticket.reply.is_abandoned():
+            ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
+        else:
+            ticket.is_away, self._away[_identity(ticket)] = True, ticket
+            ticket.timer = self._loop.call_later(_RETURN_SECONDS, self._leave, ticket)
+            ticket.reply.finish(None, RequestTimeout(ticket.timeout, False, _FULL))
 
     def _start_errand(self, ticket: Ticket) -> None:
         async def run(errand: Callable[[], Awaitable[None]]) -> None:
@@ -249,6 +298,10 @@ class Admission:
 
         if ticket.errand is not None:
             ticket.task, ticket.errand = self._loop.create_task(run(ticket.errand)), None
+
+    def _after_slice(self, lag_seconds: float) -> None:
+        self._overload.report_lag(lag_seconds)
+        self.wake()
 
     def wake(self) -> None:
         """Try the waiting commands again, outside the callbacks of the runtime."""
@@ -268,13 +321,10 @@ class Admission:
     def _advance_line(self, caller: object) -> bool:
         """Try the first command of a line, and return whether another has taken its place."""
         ticket = self._lines[caller][0]
-        # Only commands with equal timeouts share a bundle.
-        left = max(round(ticket.deadline - self._loop.time(), 2), 0.001)
         try:
             if not self._runtime.is_running:
                 raise Stopped("the replica is stopping")
-            if not ticket.reply.is_abandoned() and (ticket.task or not self._try(ticket, left)):
-                self._start_errand(ticket)
+            if ticket.is_away or not (ticket.reply.is_abandoned() or self._try_again(ticket)):
                 return False
         except Exception as error:  # A validator can raise anything.
             self._leave(ticket, error)
@@ -282,8 +332,26 @@ class Admission:
             self._leave(ticket)
         return caller in self._lines
 
+    def _try_again(self, ticket: Ticket) -> bool:
+        if ticket.task is not None:
+            return False
+        now, rest = self._loop.time(), max(ticket.patience - ticket.timeout, 0.0)
+        if self._overload.has_room() and not ticket.is_urgent:
+            self._overload.check(0, ticket.timeout + rest, ticket.deadline - now + rest)
+        # Only commands with equal timeouts share a bundle.
+        if not self._try(ticket, max(round(ticket.deadline - now, 2), 0.001)):
+            self._start_errand(ticket)
+            return False
+        self._overload.note_departure()
+        return True
+
     def reject(self, error: Exception) -> None:
         """Fail the commands that wait for `is_open`."""
         for line in [each.copy() for each in self._lines.values() if each[0].obstacle == _CLOSED]:
             for ticket in line:
                 self._leave(ticket, error)
+
+
+def _identity(ticket: Ticket) -> tuple[object, int, int]:
+    """Return what the attempts of one call have in common."""
+    return ticket.caller, ticket.call.session, ticket.call.serial

@@ -159,7 +159,7 @@ class Frontend:
         here = partial(self.waits.wait, call, known, rationed, writable=writable)
         return router.read(here, partial(router.forward_wait, call, known, rationed), timeout)
 
-    async def send(self, call: Call, data: bytes, timeout: float) -> bytes:
+    async def send(self, call: Call, data: bytes, timeout: float, patience: float = 0.0) -> bytes:
         """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
-        self.admission.enter(Ticket(call, data, timeout, reply := AwaitedReply()))
+        self.admission.enter(Ticket(call, data, timeout, reply := AwaitedReply(), patience=patience))
         return cast(bytes, await reply.outcome())

@@ -265,7 +265,7 @@ class LocalAccess(MemberAccess):
 
     async def send(self, command: bytes, timeout: float, patience: float = 0.0) -> bytes:
         self.running()
-        return await self.frontend.send(decode_call(command), command, timeout)
+        return await self.frontend.send(decode_call(command), command, timeout, patience)
 
     async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
         run = prepare_query(question.machine, self._function_of(question), question.args, question.kwargs)

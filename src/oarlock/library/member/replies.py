@@ -43,12 +43,18 @@ class Ticket(msgspec.Struct, eq=False):
     """Whether code that is the same as this member's has validated the arguments."""
     decode: Decode | None = None
     """Is set if the caller takes its result as an object."""
+    patience: float = 0.0
+    """The timeout of the whole call, if this is one of its attempts in a session."""
     number: int = 0
     deadline: float = 0.0
     obstacle: str = ""
     errand: Callable[[], Awaitable[None]] | None = None
     """What has to be done for this command before it is tried again. It runs in `task`."""
+    is_urgent: bool = False
+    """Whether it passes its caller's other commands, and needs no room in the window."""
     is_probed: bool = False
+    is_away: bool = False
+    """Whether the attempt has ended, and the ticket only keeps the place for the next one."""
     task: asyncio.Task[None] | None = None
     timer: asyncio.TimerHandle | None = None
 

@@ -1,0 +1,73 @@
+"""`ApplyPace`: turns the measured cost of an application's commands into limits.
+
+Commands run on the event loop, and nothing can overtake one that is logged. So they are applied in short
+*slices*, and a member keeps only a short *window* of them pending. Safety does not depend on this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+SLICE_SECONDS = 0.035
+"""How long a slice should take."""
+_SLICE_UNTRIED, _WINDOW_UNTRIED = 8, 16
+"""How many commands are risked without evidence. The next ones may be much slower than the last."""
+_WINDOW_SECONDS, _STRETCH_MAX = 0.1, 10.0
+"""How much work a window holds, and by what factor it can grow to cover slow commits."""
+_IDLE_SHARE = 0.05
+"""A full window grows while the state machine is idle for more than this share of the time."""
+_COST_MIN = 1e-7
+
+
+class ApplyPace:
+    """The pace at which one member applies entries.
+
+    Attributes:
+        window: How many of this member's commands should be pending at most.
+        on_slice: Called after each slice, with the seconds that the other committed entries will take.
+    """
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self.window: float = _WINDOW_UNTRIED
+        self._applied_at = self._widened_at = clock()
+        self.on_slice: Callable[[float], None] = lambda seconds: None
+        self._cost = _COST_MIN
+        """The seconds for one entry. The estimate rises at once, and falls gradually."""
+        self._largest = 0.0
+        """The size of the largest recent slice."""
+        self._stretch = 1.0
+
+    @property
+    def idle_seconds(self) -> float:
+        return self._clock() - self._applied_at
+
+    def slice_size(self) -> int:
+        """Return how many entries to apply next."""
+        tried = self._largest * self._weight(self._clock())
+        return int(min(SLICE_SECONDS / self._cost, _SLICE_UNTRIED + 2 * tried)) or 1
+
+    def _weight(self, now: float) -> float:
+        """Return how much the earlier measurements still count. That halves each second."""
+        return float(0.5 ** max(now - self._applied_at, 0.0))
+
+    def applied(self, count: int, seconds: float, lag: int) -> None:
+        now, cost = self._clock(), min(seconds / count, _WINDOW_SECONDS)
+        self._cost = max(cost, 0.2 * cost + 0.8 * self._cost, _COST_MIN)
+        self._largest = max(count, self._largest * (weight := self._weight(now)))
+        if self._stretch > 1:
+            unused = weight if now - self._widened_at > _WINDOW_SECONDS * _STRETCH_MAX else 1.0
+            self._stretch = max(self._stretch * unused - _IDLE_SHARE * seconds / _WINDOW_SECONDS, 1.0)
+        self._applied_at = now
+        self._resize()
+        self.on_slice(lag * self._cost)
+
+    def widen(self) -> None:
+        """Note that the window is full, although there is nothing to apply."""
+        now = self._clock()
+        idle = min(now - max(self._applied_at, self._widened_at), SLICE_SECONDS)
+        self._stretch, self._widened_at = min(self._stretch + idle / _WINDOW_SECONDS, _STRETCH_MAX), now
+        self._resize()
+
+    def _resize(self) -> None:
+        self.window = self._stretch * min(_WINDOW_SECONDS / self._cost, _WINDOW_UNTRIED + 8 * self._largest)

@@ -1,0 +1,106 @@
+"""A member with more commands than it can apply, on virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock.library.member import assembly
+from oarlock.library.member.overload import Lagging
+from oarlock.server.processes import HOST, PortReservation
+from tests.runtime.virtual_time import VirtualLoop
+
+COST = 0.01
+
+
+class Kitchen(oarlock.StateMachine):
+    def __init__(self) -> None:
+        self.cooked: list[int] = []
+
+    @oarlock.command
+    def cook(self, dish: int, seconds: float = COST) -> None:
+        asyncio.get_running_loop().stand_still(seconds)
+        self.cooked.append(dish)
+
+
+class LoopWithoutThreads(VirtualLoop):
+    def run_in_executor(self, executor: Any, function: Any, *arguments: Any) -> Any:
+        async def call() -> Any:
+            return function(*arguments)
+
+        return self.create_task(call())
+
+
+@pytest.fixture
+def run(monkeypatch):
+    async def with_member(scenario: Callable[[Any], Awaitable[None]]) -> None:
+        monkeypatch.setattr(assembly, "monotonic", asyncio.get_running_loop().time)
+        peers = {"a": f"http://{HOST}:{ports.take()}"}
+        async with oarlock.Replica(Kitchen(), name="a", data_dir=None, initial_cluster=peers) as replica:
+            await replica.wait_for_leader()
+            await scenario(replica)
+
+    with closing(PortReservation()) as ports, asyncio.Runner(loop_factory=LoopWithoutThreads) as runner:
+        yield lambda scenario: runner.run(with_member(scenario))
+
+
+@pytest.mark.parametrize("in_session", [False, True])
+def test_a_burst_that_fits_into_its_timeout_is_applied_in_order(run, in_session):
+    async def scenario(replica):
+        caller = await replica.session() if in_session else replica
+        await asyncio.gather(*(caller.submit(Kitchen.cook, dish) for dish in range(450)))
+        assert replica.machine.cooked == [*range(450)]
+
+    run(scenario)
+
+
+def test_one_slow_command_gets_no_quick_ones_refused(run):
+    async def scenario(replica):
+        await replica.submit(Kitchen.cook, 0, 2.0)
+        await asyncio.gather(*(replica.submit(Kitchen.cook, dish, 0.0) for dish in range(2000)))
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("in_session", [False, True])
+@pytest.mark.parametrize("factor", [2, 10])
+def test_the_excess_is_refused_unlogged_while_the_loop_runs_and_a_lock_is_kept(run, factor, in_session):
+    async def scenario(replica):
+        caller = await replica.session() if in_session else replica
+        clock, calls, pauses = asyncio.get_running_loop().time, [], []
+        async with replica.lock("stove", ttl=1.0):
+            began = clock()
+            while (now := clock()) < began + 7:
+                while len(calls) < (now - began) * factor / COST:
+                    calls.append(asyncio.create_task(caller.submit(Kitchen.cook, len(calls))))
+                await asyncio.sleep(0.001)
+                pauses.append(clock() - now)
+            assert len(replica.machine.cooked) > 0.9 * 7 / COST
+            outcomes = await asyncio.gather(*calls, return_exceptions=True)
+        assert {type(each) for each in outcomes} == {type(None), oarlock.Busy}
+        assert replica.machine.cooked == [dish for dish, error in enumerate(outcomes) if error is None]
+        assert max(pauses[10:]) < 0.06
+
+    run(scenario)
+
+
+def test_a_member_that_never_keeps_up_slows_only_an_overloaded_one_and_by_at_most_half(run):
+    async def scenario(replica):
+        overload, clock = replica._access.frontend.admission._overload, asyncio.get_running_loop().time
+        overload._yield(2, Lagging(3600.0))
+        assert overload.has_room()
+        began, calls = clock(), []
+        while (now := clock()) < began + 6:
+            while len(calls) < (now - began) * 10 / COST:
+                calls.append(asyncio.create_task(replica.submit(Kitchen.cook, 0)))
+            overload._yield(2, Lagging(3600.0))
+            await asyncio.sleep(COST)
+        assert 0.5 < len(replica.machine.cooked) * COST / 6 < 0.8
+        await asyncio.gather(*calls, return_exceptions=True)
+
+    run(scenario)
