@@ -110,7 +110,14 @@ class Router:
     def is_local(self) -> bool:
         """Whether reads use this member's state, which has to include what forwarded calls have seen."""
         is_usable = self._roster.is_in_force and self._machine.applied_index >= self._seen.index
-        return is_usable or self._runtime.is_faulty
+        return (is_usable and not self._awaits_first_upgrades()) or self._runtime.is_faulty
+
+    def _awaits_first_upgrades(self) -> bool:
+        """Whether a new cluster has yet to migrate its initial state."""
+        machine = self._machine
+        if machine.extensions.tenure.number or not self._awaits_first_build():
+            return False
+        return bool(machine.upgrades_up_to(machine.code_version))
 
     def check_migrated(self) -> None:
         """Raise `Busy` if this member's queries would meet a state that its build has yet to migrate."""
@@ -250,8 +257,8 @@ class Router:
             is_brief: Whether `here` ends by itself once this member stands by, and needs no interruption.
         """
         left, deadline = timeout, self._clock() + timeout
-        if not self._has_begun() and self._machine.upgrades_up_to(self._machine.code_version):
-            await self.wait_for_first_build(deadline)  # Even the initial state has to be migrated first.
+        if self._awaits_first_upgrades():
+            await self.wait_for_first_build(deadline)
             left = deadline - self._clock()
         elif is_brief and self.is_local:
             try:
