@@ -84,11 +84,14 @@ class Admission:
         self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
         self._takes_records = any(each.spec.takes_records for each in commands.by_name.values())
         self._leveled = not commands.lowest_level or any(each.count(".") > 1 for each in commands.machines)
+        self._may_refuse = any(
+            (self._versioned, self._takes_records, self._leveled, commands.original_parts is not None)
+        )
 
     def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""
-        is_clear = self.is_open and self._peers.uniform and not self._lines and self._runtime.has_room()
-        if is_clear and self._reads.router is None and not self._needs_check(data):
+        is_clear = self.is_open and self._peers.uniform and not self._lines and self._reads.router is None
+        if is_clear and self._runtime.has_room() and not (self._may_refuse and self._needs_check(data)):
             # Such a command neither waits nor comes back, and a ticket would be much of its cost.
             future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
             self._proposer.start_local(data, MethodType(settle, future), timeout)

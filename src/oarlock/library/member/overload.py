@@ -53,7 +53,7 @@ class Overload:
         self._refused_at, self._refused_timeout = -math.inf, 0.0
 
     def has_room(self) -> bool:
-        return self._runtime.has_room() and self._clock() >= self._yields_until
+        return self._runtime.has_room() and not (self._intervals and self._clock() < self._yields_until)
 
     def report_lag(self, seconds: float) -> None:
         if (

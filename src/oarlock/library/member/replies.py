@@ -52,6 +52,7 @@ class Ticket(msgspec.Struct, eq=False):
     """What has to be done for this command before it is tried again. It runs in `task`."""
     is_urgent: bool = False
     """Whether it passes its caller's other commands, and needs no room in the window."""
+    is_stamped: bool = False
     is_probed: bool = False
     is_away: bool = False
     """Whether the attempt has ended, and the ticket only keeps the place for the next one."""

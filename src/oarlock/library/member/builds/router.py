@@ -166,7 +166,7 @@ class Router:
     def route_of(self, ticket: Ticket) -> int | None:
         """Return a command's stamp, or `ELSEWHERE`, or None if it has to wait. Raises `Busy` or `Stopped`."""
         tenure, is_serving = self._machine.extensions.tenure, self._roster.is_in_force
-        is_stamped = runs_application(ticket.call.name)
+        is_stamped = ticket.is_stamped = runs_application(ticket.call.name)
         is_barred = is_stamped and not rules.may_propose(tenure, is_serving=is_serving)
         stamp = tenure.stamp if is_stamped else 0
         if not ticket.forwards:
@@ -195,12 +195,12 @@ class Router:
         return call, entry, _Flight(self, ticket, stamp, repeat)
 
     def _take_off(self, ticket: Ticket, route: int) -> None:
-        if runs_application(ticket.call.name):
+        if ticket.is_stamped:
             self._route, self._routed_at, self._in_flight = route, self._clock(), self._in_flight + 1
 
     def land(self, ticket: Ticket) -> None:
         """Note that a command can no longer be overtaken."""
-        self._in_flight -= runs_application(ticket.call.name)
+        self._in_flight -= ticket.is_stamped
         if not self._in_flight:
             self.wake()
 
