@@ -243,6 +243,9 @@ class MachineAdapter:
     def has_session(self, id_: int) -> bool:
         return id_ in self._sessions
 
+    def is_session_aging(self, id_: int) -> bool:
+        return self._sessions.is_aging(id_)
+
     def has_outcome(self, session: int, serial: int) -> bool:
         """Whether a session's command has been applied, and its outcome is still cached."""
         return self._sessions.outcome(session, serial) is not None

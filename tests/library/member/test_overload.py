@@ -67,6 +67,29 @@ def test_one_slow_command_gets_no_quick_ones_refused(run):
     run(scenario)
 
 
+def test_a_quick_burst_is_accepted_behind_slow_commands(run):
+    async def scenario(replica):
+        slow = asyncio.gather(*(replica.submit(Kitchen.cook, dish) for dish in range(200)))
+        await asyncio.sleep(1.3)
+        await asyncio.gather(slow, *(replica.submit(Kitchen.cook, dish, 0.0) for dish in range(1000)))
+        assert len(replica.machine.cooked) == 1200
+
+    run(scenario)
+
+
+def test_a_session_stays_alive_while_its_commands_wait(run):
+    async def scenario(replica):
+        session = await replica.session(timeout=2.0)
+        calls = [asyncio.create_task(replica.submit(Kitchen.cook, dish)) for dish in range(380)]
+        for _ in range(8):
+            calls.append(asyncio.create_task(session.submit(Kitchen.cook, -1, 0.0)))
+            await asyncio.sleep(0.4)
+        await asyncio.gather(*calls)
+        assert replica.machine.cooked.count(-1) == 8
+
+    run(scenario)
+
+
 @pytest.mark.parametrize("in_session", [False, True])
 @pytest.mark.parametrize("factor", [2, 10])
 def test_the_excess_is_refused_unlogged_while_the_loop_runs_and_a_lock_is_kept(run, factor, in_session):
@@ -95,12 +118,12 @@ def test_a_member_that_never_keeps_up_slows_only_an_overloaded_one_and_by_at_mos
         overload._yield(2, Lagging(3600.0))
         assert overload.has_room()
         began, calls = clock(), []
-        while (now := clock()) < began + 6:
-            while len(calls) < (now - began) * 10 / COST:
+        while (now := clock()) < began + 15:
+            while len(calls) < (now - began) * 4 / COST:
                 calls.append(asyncio.create_task(replica.submit(Kitchen.cook, 0)))
             overload._yield(2, Lagging(3600.0))
             await asyncio.sleep(COST)
-        assert 0.5 < len(replica.machine.cooked) * COST / 6 < 0.8
+        assert 0.5 < len(replica.machine.cooked) * COST / 15 < 0.8
         await asyncio.gather(*calls, return_exceptions=True)
 
     run(scenario)

@@ -32,6 +32,7 @@ from oarlock.library.member.overload import Overload, refusal, renewals_in
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
 from oarlock.library.member.replies import AwaitedReply, Reply, Ticket
+from oarlock.machine import encode_keep_alive
 from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, decode_call
@@ -80,6 +81,10 @@ class Admission:
         commands = reads.machine.commands
         self._overload, self._renewals = Overload(reads.runtime), renewals_in(commands)
         self._away: dict[tuple[object, int, int], Ticket] = {}
+        self._renewing: set[int] = set()
+        """The sessions for which this member has proposed a keepalive."""
+        self._awaited_in_vain: object = None
+        """What the members had announced when a command last waited for an upgrade that did not come."""
         self._runtime.pace.on_slice = self._after_slice
         self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
         self._takes_records = any(each.spec.takes_records for each in commands.by_name.values())
@@ -113,6 +118,7 @@ class Admission:
         if earlier := self._away.get(_identity(ticket)) if self._away else None:
             ticket.number, ticket.obstacle, ticket.errand = earlier.number, _FULL, catch_up
             self._leave(earlier)
+            self._keep_alive(call.session)
             return self._line_up(ticket)
         if catch_up is not None:
             ticket.obstacle, ticket.errand = "the member is behind", catch_up
@@ -121,8 +127,15 @@ class Admission:
                 return
         elif self.is_open and self._needs_probe(ticket):
             self._check(ticket)  # The probes of a line run side by side.
+        self._keep_alive(call.session)
         self._check_limits(ticket)
         self._line_up(ticket)
+
+    def _keep_alive(self, session: int) -> None:
+        """Renew the session of a command that is not logged now. Its client takes it for a keepalive."""
+        if self.is_open and session not in self._renewing and self._machine.is_session_aging(session):
+            self._renewing.add(session)
+            self._runtime.propose(encode_keep_alive(session), lambda *_: self._renewing.discard(session))
 
     def _check_limits(self, ticket: Ticket) -> None:
         """Raise `Busy` if too many commands wait, or if this one would wait for too long."""
@@ -223,8 +236,19 @@ class Admission:
 
     async def _await_upgrade(self, rejection: WrongVersion, timeout: float) -> None:
         """Wait for a feature level or a version that is committed or imminent. Raises `WrongVersion`."""
-        if isinstance(rejection, NotEnabled):
-            return await self._features.enable_for(rejection, timeout)
+        # The caller's other commands wait as well, so one wait has to serve for all that need the upgrade.
+        situation = self._rollout.versions(), self._rollout.levels()
+        patience = 0.0 if situation == self._awaited_in_vain else min(timeout / 2, _SWITCH_SECONDS)
+        try:
+            if isinstance(rejection, NotEnabled):
+                await self._features.enable_for(rejection, timeout, patience)
+            else:
+                await self._await_version(rejection, timeout, patience)
+        except WrongVersion:
+            self._awaited_in_vain = situation
+            raise
+
+    async def _await_version(self, rejection: WrongVersion, timeout: float, patience: float) -> None:
         rollout, needed = self._rollout, rejection.needed
         await self._runtime.barrier(timeout)
 
@@ -233,7 +257,7 @@ class Admission:
             return self._machine.version >= needed or older or rollout.manual
 
         with suppress(TimeoutError):
-            await wait_for(self._runtime.until(decided), min(timeout / 2, _SWITCH_SECONDS))
+            await wait_for(self._runtime.until(decided), patience)
         if self._machine.version < needed:
             obstacle = rollout.obstacle(needed) or "the switch is in progress"
             raise WrongVersion(f"{rejection}: {obstacle}", needed)
@@ -287,8 +311,14 @@ class Admission:
             ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
         else:
             ticket.is_away, self._away[_identity(ticket)] = True, ticket
-            ticket.timer = self._loop.call_later(_RETURN_SECONDS, self._leave, ticket)
+            ticket.timer = self._loop.call_later(_RETURN_SECONDS, self._give_up_places, ticket.caller)
             ticket.reply.finish(None, RequestTimeout(ticket.timeout, False, _FULL))
+
+    def _give_up_places(self, caller: object) -> None:
+        """Keep no place for a caller that has not come back. Each one would hold up its later commands."""
+        for ticket in [each for each in self._lines[caller] if each.is_away]:
+            self._leave(ticket)
+        self.wake()
 
     def _start_errand(self, ticket: Ticket) -> None:
         async def run(errand: Callable[[], Awaitable[None]]) -> None:

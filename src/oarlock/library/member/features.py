@@ -146,10 +146,12 @@ class Features:
         obstacle = await self.enable(OLDEST_PEER_LEVEL, timeout, by_operator=True)
         return obstacle or await self.enable(LEVEL, timeout, by_operator=True)
 
-    async def enable(self, level: int, timeout: float, *, by_operator: bool = False) -> str:
+    async def enable(
+        self, level: int, timeout: float, *, by_operator: bool = False, patience: float = _ANNOUNCE_SECONDS
+    ) -> str:
         """Raise the cluster to a level, if all members have it. Return the obstacle, or ""."""
         await self._runtime.barrier(timeout)
-        deadline = self._clock() + min(timeout, _ANNOUNCE_SECONDS)
+        deadline = self._clock() + min(timeout, patience)
         while self._machine.extensions.level < level:
             if not (obstacle := self.obstacle(level, by_operator)):
                 await self._runtime.submit(encode_enable(level), None, timeout)
@@ -159,10 +161,10 @@ class Features:
                 await asyncio.sleep(_POLL_SECONDS)
         return ""
 
-    async def enable_for(self, rejection: NotEnabled, timeout: float) -> None:
+    async def enable_for(self, rejection: NotEnabled, timeout: float, patience: float) -> None:
         """Return once the cluster has the level that a call needs. Raises `WrongVersion`."""
         if not rejection.waits:
-            obstacle = await self.enable(rejection.level, timeout)
+            obstacle = await self.enable(rejection.level, timeout, patience=patience)
         else:
             await self._runtime.barrier(timeout)  # This member may not have applied the upgrade yet.
             is_enabled = self._machine.extensions.level >= rejection.level

@@ -93,6 +93,8 @@ class Overload:
         wait, usual = waiting * min(self._intervals), sorted(self._intervals)[-2]
         # The refusal of an impatient caller says nothing about one with a much longer timeout.
         is_standing = now < self._refused_at + _STANDING_SECONDS and timeout < 1.5 * self._refused_timeout
+        if left > timeout / 2 and not is_standing:
+            return  # The commands ahead may be quicker than the last, so the first refusal needs a long wait.
         is_too_late = wait + _MARGIN * (pending + 1) * usual > left
         if is_too_late or (is_standing and waiting * usual > _STANDING_SHARE * timeout):
             self._refused_at, self._refused_timeout = now, self._refused_timeout if is_standing else timeout

@@ -9,7 +9,7 @@ from typing import Any, cast
 from oarlock.errors import WireError
 from oarlock.host.forks import keep_connection_from_children
 from oarlock.library.long_polls import time_out
-from oarlock.library.remote.messages import Cancel, Query, Request, Wait, decode_response, frame
+from oarlock.library.remote.messages import Cancel, Query, Request, Submit, Wait, decode_response, frame
 from oarlock.library.remote.protocol.conversation import Conversation, Deadlines
 
 
@@ -110,7 +110,7 @@ class Channel(asyncio.Protocol):
             self._wake_at(deadlines.idle)
             return await future
         except asyncio.CancelledError:
-            if isinstance(request, (Wait, Query)):
+            if isinstance(request, (Wait, Query, Submit)):
                 self._write(frame(number, Cancel()), not self.conversation.calls)
             raise
         finally:

@@ -297,6 +297,11 @@ class Sessions:
         """Keep a session alive. Raises `SessionExpired`."""
         self._find(id_).used = self.now
 
+    def is_aging(self, id_: int) -> bool:
+        """Whether a session is open, and has been unused for a quarter of its timeout."""
+        session = self._sessions.get(id_)
+        return session is not None and self.now - session.used >= session.timeout // 4
+
     def close(self, id_: int) -> None:
         """Close a session, if it exists."""
         self._end(id_)
