@@ -46,8 +46,8 @@ def attempt_seconds(timeout: float, left: float) -> float:
 
 
 def patience_behind(attempt: float) -> float:
-    """Return how long a call may have left at most, given the timeout of one of its attempts."""
-    return attempt if attempt < 0.95 * ATTEMPT_SECONDS else 5 * attempt
+    """Guess how long a call has left, from the timeout of an attempt. Too much would jam a member's line."""
+    return attempt if attempt < 0.95 * ATTEMPT_SECONDS else 2 * attempt
 
 
 def timeout_of(seconds: float, outcome_unknown: bool, *, in_transit: bool) -> RequestTimeout:

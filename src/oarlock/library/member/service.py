@@ -490,7 +490,7 @@ class Connection(asyncio.Protocol):
             return self.continue_in_task(pending, partial(self._open_session, call, request, timeout))
         ticket = Ticket(call, request.call, timeout, pending, self, forwards, self.has_same_code)
         if call.serial:
-            ticket.patience = min(patience_behind(timeout), request.patience or _TIMEOUT_MAX)
+            ticket.patience = min(_TIMEOUT_MAX, request.patience or patience_behind(timeout))
         is_behind = self._machine.applied_index < request.after
         catch_up = partial(self._catch_up, request.after, timeout) if is_behind else None
         self._service.frontend.admission.enter(ticket, catch_up)

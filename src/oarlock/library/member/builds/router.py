@@ -234,7 +234,7 @@ class Router:
                 while call.name in MANAGEMENT:
                     with suppress(OutcomeUnknown):  # A repetition does no harm: an unused session expires.
                         return decode(await link.send(data, max(deadline - self._clock(), 0.0)))
-                return decode(await link.send(data, max(deadline - self._clock(), 0.0)))
+                return decode(await link.send(data, max(deadline - self._clock(), 0.0), ticket.patience))
         except RequestTimeout as error:
             raise self.explained(error, ticket) from None
 
