@@ -1,9 +1,10 @@
-"""The order of one caller's commands, in the simulator."""
+"""The order of one caller's commands."""
 
 from __future__ import annotations
 
 import asyncio
 from itertools import count
+from random import Random
 from typing import Any
 
 import pytest
@@ -12,7 +13,12 @@ import oarlock
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.builds.workload import BuildsWorkload, Till
+from tests.library.member.builds import test_deployment
+from tests.library.member.builds.test_deployment import NewShop, Shop, Shops
+from tests.polling import PATIENCE
 from tests.sim.planting import quiet
+
+shops = test_deployment.shops
 
 
 class Streams(BuildsWorkload):
@@ -60,3 +66,18 @@ def test_a_callers_commands_keep_their_order_across_switches_failovers_and_refus
     assert "Busy" in workload.outcomes.values()
     assert len(workload.terms) > 1
     assert len({*workload.executed_by.values()}) > 1
+
+
+@pytest.mark.slow
+async def test_a_clients_commands_keep_their_order_while_its_member_is_replaced(shops: Shops) -> None:
+    await shops.start("abc", Shop)
+    random, calls = Random(1), list[Any]()
+    async with oarlock.connect(Shop, [shops.serve["a"]], request_timeout=PATIENCE) as client:
+        await client.wait_for_leader()
+        deploying = asyncio.create_task(shops.deploy("abc", NewShop))
+        while not deploying.done():
+            for _ in range(random.randrange(4)):
+                calls.append(asyncio.create_task(client.submit(Shop.sell, len(calls))))
+            await asyncio.wait([deploying], timeout=0.02)
+        await asyncio.gather(deploying, *calls)
+        assert [item for item, _ in await client.query(Shop.sold)] == [*range(len(calls))]
