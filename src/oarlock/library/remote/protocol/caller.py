@@ -255,7 +255,10 @@ class Caller(ABC, Generic[C, S]):
     ) -> Awaitable[bytes]:
         """Send a command once, and return the encoded result. For the arguments, see `ask`."""
         return self.ask(
-            lambda left: Submit(command, left, self.seen.index), timeout, patience=patience, overtime=overtime
+            lambda left: Submit(command, left, self.seen.index, max(patience, 0.0)),
+            timeout,
+            patience=patience,
+            overtime=overtime,
         )
 
     async def send_in_session(
