@@ -47,6 +47,9 @@ class Streams(BuildsWorkload):
             if process.runtime is not None:
                 member.spawn(pay(caller * 10**6 + number))
 
+    async def final(self, client: Any) -> None:
+        await self._read_everywhere(client)  # The streams would change the data on which a build has to fail.
+
     def check(self, process: Any, command: Any) -> None:
         super().check(process, command)
         self.terms.add(command.term)
