@@ -141,13 +141,15 @@ class _Search:
             found.inner = self._inner(pairs) or None
             self._outer.remove(number)
             add_keys(found, value)
-        if kind is not OBJECT and self._needs_container(found, value, decoded):
+        if self._needs_container(found, value, decoded):
             found.container = _container(value)
         return None if found == _NONE else found
 
     def _needs_container(self, found: Details, value: Any, decoded: Any) -> bool:
         """Whether a container such as a model's `deque` has details, which only count with its class."""
         if not self._of_state or self._classes is not Scalars.ALL:  # compat-level: 3
+            return False
+        if layout(type(value)).kind is OBJECT:
             return False
         return bool(found.inner or found.order) or _container(value) != _container(decoded)
 
