@@ -208,6 +208,24 @@ async def test_a_slow_command_is_reported_with_its_stack(
     assert "in dawdle" in caplog.text
 
 
+async def test_a_slow_upgrade_is_reported_without_the_advice_to_skip_it(
+    member: Make, caplog, monkeypatch
+) -> None:
+    monkeypatch.setattr(watchdog, "SLOW_SECONDS", 0.05)
+
+    class Slow(Bank, version=2):
+        @oarlock.upgrade(to=2)
+        def dawdle(self) -> None:
+            for _ in range(int(100 * PATIENCE)):
+                if "an upgrade has run for" not in caplog.text:
+                    threading.Event().wait(0.01)
+
+    async with member(Slow()) as replica:
+        await replica.wait_for_leader(PATIENCE)
+    assert "in dawdle" in caplog.text
+    assert "'machine/switch' at index" not in caplog.text
+
+
 async def test_no_caller_can_log_what_the_member_cannot_apply(member: Make) -> None:
     class Overriding(Bank):
         @oarlock.command

@@ -10,9 +10,10 @@ import sys
 import traceback
 
 from oarlock.host.concurrency.threads import start_thread, unpatched
-from oarlock.machine import MachineAdapter
+from oarlock.machine import Command, MachineAdapter
 from oarlock.machine.dispatcher import skip_advice
 from oarlock.machine.values.calls import decode_call
+from oarlock.machine.versions import SWITCH
 
 _log = logging.getLogger("oarlock.library")
 
@@ -44,9 +45,17 @@ class Watchdog:
             seconds += SLOW_SECONDS / 2
             if seconds >= due:
                 due *= 4
-                frame = sys._current_frames().get(self._watched)
-                _log.error(
-                    "the command %r at index %d has run for %g s, and is blocking this member. %s\n%s",
-                    *(decode_call(command.data).name, command.index, seconds, skip_advice(command)),
-                    "".join(traceback.format_stack(frame, _FRAMES_MAX) if frame else ()).rstrip(),
-                )
+                self._report(command, seconds)
+
+    def _report(self, command: Command, seconds: float) -> None:
+        frame = sys._current_frames().get(self._watched)
+        stack = "".join(traceback.format_stack(frame, _FRAMES_MAX) if frame else ()).rstrip()
+        if (name := decode_call(command.data).name) == SWITCH:  # An upgrade cannot be skipped.
+            _log.warning(
+                "an upgrade has run for %g s, and this member's calls wait for it\n%s", seconds, stack
+            )
+        else:
+            _log.error(
+                "the command %r at index %d has run for %g s, and is blocking this member. %s\n%s",
+                *(name, command.index, seconds, skip_advice(command), stack),
+            )

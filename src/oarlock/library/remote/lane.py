@@ -247,6 +247,9 @@ class Lane(Caller[BlockingChannel, Serials]):
     def obstacle(self) -> str:
         return self._link.obstacle()
 
+    def outage(self) -> str:
+        return self._link.outage()
+
     # ---- The socket
 
     async def connected(self, timeout: float | None = None, left: float | None = None) -> BlockingChannel:

@@ -111,6 +111,11 @@ class SharedLink(PooledLink):
     def obstacle(self) -> str:
         return "the member's process has not started yet"
 
+    def outage(self) -> str:
+        status = None if (update := self.update) is None else update.status
+        build = status.machine.build if status and status.leader and status.machine else None
+        return (build and build.outage) or super().outage()
+
     async def _stay_connected(self) -> None:
         attempts, pause = 0, _PAUSE_SECONDS
         while True:

@@ -177,6 +177,15 @@ async def test_any_build_follows_a_crash_before_the_upgrade_is_logged(shops, mon
         assert await pay(shops["a"]) == 2
 
 
+@pytest.mark.processes
+async def test_a_workers_first_command_names_the_failed_upgrade(shops) -> None:
+    await found(shops, "a")
+    await shops.deploy("a", Broken, shared=True, waits=False)
+    await until(lambda: "exactly one euro" in shops["a"].status().machine.build.outage)
+    with pytest.raises(oarlock.RequestTimeout, match="exactly one euro"):
+        await shops["a"].within(1).submit(Broken.pay, 1)
+
+
 async def test_members_that_cannot_load_the_state_vote_and_forward(shops) -> None:
     await found(shops)
     for name in "ab":

@@ -329,4 +329,8 @@ class Caller(ABC, Generic[C, S]):
         raise self._no_session(timeout)
 
     def _no_session(self, timeout: float) -> RequestTimeout:
-        return RequestTimeout(timeout, False, "there is no leader" if self.is_connected else self.obstacle())
+        return RequestTimeout(timeout, False, self.outage() if self.is_connected else self.obstacle())
+
+    def outage(self) -> str:
+        """Return why a member that is connected logs no command."""
+        return "there is no leader"
