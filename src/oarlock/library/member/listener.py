@@ -24,7 +24,6 @@ from oarlock.library.consistency.replay import newest_snapshot
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.opened_sessions import OpenedSessions
-from oarlock.library.member.replies import Reply
 from oarlock.library.member.service import Connection, Service
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
@@ -277,8 +276,7 @@ class RemoteService(Service):
         self._backups[connection] = piece + 1, chunks
         return data
 
-    def start_command(self, call: Call, data: bytes, timeout: float, reply: Reply) -> None:
-        self.frontend.start(call, data, timeout, reply)
+    def note_command(self, call: Call) -> None:
         self._opened.note(call)
 
     async def open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:

@@ -143,6 +143,9 @@ class Service(ABC):
         """Whether the indexes that a client has seen are certainly those of the current epoch."""
         return True
 
+    def note_command(self, call: Call) -> None:  # noqa: B027
+        """Take account of a command that was not refused on arrival."""
+
     async def open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
         """Replicate the command that opens a session. Raises `Busy` if the client may not have another."""
         self.frontend.admission.enter(
@@ -494,6 +497,7 @@ class Connection(asyncio.Protocol):
         is_behind = self._machine.applied_index < request.after
         catch_up = partial(self._catch_up, request.after, timeout) if is_behind else None
         self._service.frontend.admission.enter(ticket, catch_up)
+        self._service.note_command(call)
 
     async def _open_session(self, call: Call, request: Submit, timeout: float) -> bytes:
         await self._catch_up(request.after, timeout)
