@@ -56,7 +56,7 @@ class Streams(BuildsWorkload):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 4))
+@pytest.mark.parametrize("seed", [1, 3, 4, 5])  # Each of these has a switch, a failover and a refusal.
 def test_a_callers_commands_keep_their_order_across_switches_failovers_and_refusals(seed: int) -> None:
     workload, parameters = Streams(), Parameters(workload="builds", clients=1, safety_seconds=4.0)
     with quiet():
