@@ -297,23 +297,26 @@ async def test_members_take_turns_although_the_leader_hands_over(
     await until(lambda: all(each.raft.snapshots.newest for each in runtimes) and slow.ended >= 3)
 
 
-@pytest.mark.parametrize("kind", ["command", "query", "backlog"])
+@pytest.mark.parametrize("kind", ["command", "query", "backlog", "command in line", "long line"])
 async def test_checksums_give_way_before_a_call_fails(
     kind: str, start: Any, slow: SlowSteps, caplog: pytest.LogCaptureFixture
 ) -> None:
-    [member] = await start(snapshots=NO_FORK, limits=oarlock.RuntimeLimits(apply_lag_max=40))
+    limits = oarlock.RuntimeLimits(apply_lag_max=40, proposals_max=100)
+    [member] = await start(snapshots=NO_FORK, limits=limits)
     check, patient = check_of(member), member.within(10 * PATIENCE)
     runtime = check._runtime
     check._capture_at(runtime.applied_index)
     sale = asyncio.ensure_future(patient.submit(Shop.sell))
     await until(lambda: slow.running and runtime.commit_index > runtime.applied_index)
+    runtime.pace.window = 1 if "line" in kind else 100
     async with asyncio.timeout(PATIENCE):
-        if kind == "command":
+        if "command" in kind:
             await member.within(3).submit(Shop.sell)
         elif kind == "query":
             await member.within(3).query(Shop.sizes)
         else:
-            await asyncio.gather(*(patient.submit(Shop.sell) for _ in range(25)))
+            count = 25 if kind == "backlog" else 55
+            await asyncio.gather(*(patient.submit(Shop.sell) for _ in range(count)))
     assert await sale == 2
     await until(lambda: not check._summing)
     assert (check._sums, caplog.text.count("skips the checksums")) == (None, 1)

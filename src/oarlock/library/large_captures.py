@@ -112,6 +112,7 @@ class LargeCaptures:
     Attributes:
         is_closing: Whether the member stops, so that no command waits for a capture.
         is_urgent: Returns whether all commands of the cluster wait for this member's snapshot.
+        unproposed: Does the same as `Runtime.waiting_calls`, for the commands that wait for their admission.
     """
 
     def __init__(
@@ -127,6 +128,7 @@ class LargeCaptures:
         self._cpu_time = cpu_time
         self.is_closing = False
         self.is_urgent: Callable[[], bool] = lambda: False
+        self.unproposed: Callable[[], list[tuple[float, float]]] = list
         self._clock = asyncio.get_running_loop().time
         self._turn = asyncio.Lock()
         self._snapshots = 0
@@ -318,17 +320,20 @@ class LargeCaptures:
                 seconds += self._cpu_time() - began
                 await asyncio.sleep(0)
                 if self._clock() >= looked_at + _LOOK_SECONDS:
-                    looked_at, calls = self._clock(), self._runtime.waiting_calls()
+                    unproposed = self.unproposed()
+                    looked_at, calls = self._clock(), self._runtime.waiting_calls() + unproposed
                     if any(min(waited, looked_at - paused_at) >= NOTICEABLE_SECONDS for waited, _ in calls):
                         self._explain_once()
-                    if cause == "checksum" and self._are_at_risk(calls):
+                    if cause == "checksum" and self._are_at_risk(calls, len(unproposed)):
                         raise _CallsAtRisk(seconds)
         raise CaptureFailed("the state was replaced while it was being captured")
 
-    def _are_at_risk(self, calls: list[tuple[float, float]]) -> bool:
+    def _are_at_risk(self, calls: list[tuple[float, float]], unproposed: int) -> bool:
         """Whether calls are halfway to a timeout or to `Busy`. The other half is for applying the backlog."""
         runtime = self._runtime
         if runtime.commit_index - runtime.applied_index > runtime.limits.apply_lag_max / 2:
+            return True
+        if runtime.pending + unproposed > runtime.limits.proposals_max / 2:
             return True
         return any(waited >= timeout / 2 for waited, timeout in calls)
 

@@ -14,7 +14,7 @@ from bisect import bisect_left, insort
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from operator import attrgetter
 from types import MethodType
 from typing import Any
@@ -263,6 +263,11 @@ class Admission:
             raise WrongVersion(f"{rejection}: {obstacle}", needed)
 
     # ---- Lines
+
+    def waiting_calls(self) -> list[tuple[float, float]]:
+        """Return for how long each command in line has waited, with its timeout."""
+        now, tickets = self._loop.time(), chain.from_iterable(self._lines.values())
+        return [(now - (each.deadline - each.timeout), each.timeout) for each in tickets]
 
     def _line_up(self, ticket: Ticket) -> None:
         """Put a command in line. One that a switch has made void gets its former place."""

@@ -126,6 +126,7 @@ class Components:
         )
         features = Features(runtime, adapter, rollout, restored, had_data=had_data)
         self.frontend = frontend = Frontend(runtime, adapter, rollout, trusted, features, peers)
+        machine.captures.unproposed = frontend.admission.waiting_calls
         self.safeguards = safeguards = Safeguards(
             runtime,
             machine,
