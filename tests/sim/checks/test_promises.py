@@ -193,3 +193,16 @@ def test_each_member_has_its_own_promises(heard: Heard) -> None:
     raft = core(1, *LOG)
     heard.sent(raft, acknowledges(raft, 5))
     assert heard.back(core(2, *LOG[:1])) is None
+
+
+def test_only_a_member_that_was_never_a_voter_may_pass_for_new(heard: Heard) -> None:
+    heard.checker.configured("n2", Configuration((1, 2), learners=(3,)), 2)
+    heard.checker.configured("n2", Configuration((2,), learners=(1, 3)), 3)
+    for number in (1, 3):
+        raft = core(number, *LOG, term=7)
+        heard.sent(raft, acknowledges(raft, 5, term=7))
+    assert [heard.checker.release_learner(number) for number in (1, 3)] == [False, True]
+    assert heard.back(core(3, term=0)) is None
+    assert "had acknowledged entries up to 5" in heard.back(core(1, term=0))
+    heard.checker.configured("n2", Configuration((2, 3), learners=(1,)), 6)
+    assert "lets n3 vote" in heard.violations.pop()

@@ -104,6 +104,8 @@ class Checkers:
         raft = member.runtime.raft
         if member.transport is not None:
             member.transport.on_sent = lambda messages: self._sent(member, messages)
+        if member.passes_for_new and self.durability.release_learner(member.id):
+            member.keep_id()
         self.durability.started(name, raft)
         self.logs.started(name, raft, member.world.now)
         self.durability.stored(name, raft)

@@ -103,6 +103,17 @@ class DurabilityChecker:
         promise = self._promises[name]
         promise.index, promise.index_term = index, term
 
+    def release_learner(self, node_id: NodeId) -> bool:
+        """Forget the promises of a member that no quorum has ever included. Return False for any other.
+
+        A leader that still counts on its earlier acknowledgements then fails `configured` or `committed`.
+        """
+        name = f"n{node_id}"
+        if node_id in self._voters or self._promises[name].vote != NOBODY:
+            return False
+        del self._promises[name]
+        return True
+
     def _voted(self, name: str, promise: DurableState, term: Term, candidate: NodeId) -> None:
         if term == promise.vote_term and candidate != promise.vote:
             self._on_violation(

@@ -118,6 +118,8 @@ class SimMember(Application):
         self._was_removed = was_removed
         self._next_id = number + _NEXT_ID
         self._stored_id: NodeId = number
+        self._kept_id = NOBODY
+        """The ID under which the member has continued as a learner, although it had lost its data."""
         self.node: Node | None = None
         self._store_manager: StoreManager | None = None
         """The manager of the key-value store, in simulations whose state machine is that store."""
@@ -150,6 +152,18 @@ class SimMember(Application):
     def damaged(self) -> bool:
         """Whether the member's data is lost, stale or corrupt, so that it must rejoin with a new ID."""
         return self.lost or bool(self.disk.flips and self.disk.rotten())
+
+    @property
+    def passes_for_new(self) -> bool:
+        """Whether a `Replica` has started without its data, and no peer that it has reached remembers it."""
+        is_wiped = self.lost and self.runtime is not None and not self.runtime.term
+        is_forgotten = self.transport is not None and not any(self.transport.remembered)
+        return is_wiped and is_forgotten and not self._setting.has_store
+
+    def keep_id(self) -> None:
+        """Accept that a learner continues under its ID, as if it had never run."""
+        self.log("start", "no reachable peer remembers this learner, which keeps its ID")
+        self.lost, self._kept_id = False, self.id
 
     @property
     def has_disk(self) -> bool:
@@ -433,6 +447,8 @@ class SimMember(Application):
             pass
         elif is_empty and not self.participated and self._was_removed(self.id):
             pass  # an empty initial member treats its removal as data loss, and waits to be added
+        elif isinstance(error, SuspectDataError) and self.id == self._kept_id:
+            pass  # A peer that was unreachable at its start remembers it after all.
         elif not isinstance(error, StorageError):
             self._on_bug(f"{self.name}: {reason}")
         elif self.disk.errors > self._errors_before and isinstance(error, DiskFailure | DataDirError):
