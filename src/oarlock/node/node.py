@@ -62,7 +62,7 @@ from oarlock.runtime.status import QuarantineStatus, Status, status_without_core
 from oarlock.storage import DataDir, Incarnations
 from oarlock.storage.datadir import Identity
 from oarlock.transport.handshake import TOO_OLD
-from oarlock.transport.joining import ask_to_join
+from oarlock.transport.joining import IdRemoved, ask_to_join
 from oarlock.wire.handshake import History, JoinResponse
 
 _log = logging.getLogger("oarlock.node")
@@ -149,7 +149,7 @@ class Node:
         self._quarantines: dict[Path, quarantine.QuarantineRecord] = {}
         self._new_id = 0
         """The new ID with which this member asks to rejoin the cluster. The ID stays the same across
-        retries."""
+        retries, unless the cluster has removed it."""
         self._waiting = ""
         self._logged: deque[str] = deque(maxlen=_LOGGED_MAX)
         """The lines that were logged since this member last participated."""
@@ -469,11 +469,11 @@ class Node:
         """
         settings, environment = self._settings, self._environment
         self._log_once(logging.INFO, f"asking {', '.join(addresses)} to join their cluster")
-        new_id, by_name = self._draw_id(), settings.bootstrap_expect > 0
+        by_name = settings.bootstrap_expect > 0
         # Only its ID, its history or its recorded address shows that a member has been in this cluster.
         is_returning = own or (lost and (history is not None or not by_name))
 
-        async def ask() -> JoinResponse:
+        async def propose(new_id: NodeId) -> JoinResponse:
             return await ask_to_join(
                 *(
                     await self._looked_up(addresses),
@@ -491,6 +491,13 @@ class Node:
                 by_name=by_name,
                 former=self.identity.member_id if by_name and lost else 0,
             )
+
+        async def ask() -> JoinResponse:
+            try:
+                return await propose(self._draw_id())
+            except IdRemoved:
+                self._new_id = 0
+                raise
 
         clock = asyncio.get_running_loop().time
         warn_at = clock() + WARN_SECONDS

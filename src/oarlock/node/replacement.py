@@ -222,7 +222,10 @@ class JoinHandler:
                     "peer URL?",
                     RejectionCode.RUNNING,
                 )
-        self._begin(configuration, found, replace(join, successor=rules.successor(join, seat)))
+        successor = rules.successor(join, seat)
+        if successor in configuration.removed:  # A late request of the caller's previous process can do that.
+            return HelloRejected(f"the ID {successor:x} was removed: use a new ID", RejectionCode.REMOVED)
+        self._begin(configuration, found, replace(join, successor=successor))
         why = f": {problem}" if (problem := self.deadlock() or self._problem) else ""
         return HelloRejected(f"{name} has lost its data and is being replaced{why}", RejectionCode.LATER)
 

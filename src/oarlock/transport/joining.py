@@ -65,6 +65,10 @@ class RetryLater(ConnectionError):
     """A member cannot admit this server yet, for example because a replacement is in progress."""
 
 
+class IdRemoved(RetryLater):
+    """The cluster has removed the ID that this server proposes, so it has to propose another."""
+
+
 class SecretsDiffer(ConnectionError):
     """Some addresses were unreachable, and at another one runs a member that has a different secret."""
 
@@ -105,6 +109,7 @@ async def ask_to_join(
 
     Raises:
         RetryLater: a member is not ready, or is still replacing this server's previous ID.
+        IdRemoved: the proposed ID can never be added.
         AddressTaken: the member with these peer URLs is running.
         UsageError: an argument is invalid, or a member rejected the request. If `lost` is set, this error is
             raised only after all members have rejected the request. The error message includes each member's
@@ -146,6 +151,8 @@ async def ask_to_join(
         if answer.presence is None:  # Otherwise, it is in no cluster, and so speaks for none.
             codes.append(answer.code)
     line = f"cannot join the cluster: {'; '.join(answers)}"
+    if RejectionCode.REMOVED in codes:
+        raise IdRemoved(line)
     if RejectionCode.LATER in codes or RejectionCode.BUSY in codes:
         raise RetryLater(line)
     if RejectionCode.RUNNING in codes:

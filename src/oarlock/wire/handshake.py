@@ -53,7 +53,7 @@ class RejectionCode(enum.IntEnum):
 
     OTHER = 0
     REMOVED = 1
-    """The connecting member was permanently removed from the cluster."""
+    """The connecting member, or the ID that a joining server proposes, was permanently removed."""
     UNAVAILABLE = 2
     """The accepting member does not have the requested snapshot."""
     BUSY = 3
