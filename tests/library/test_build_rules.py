@@ -118,3 +118,19 @@ def test_an_upgrade_waits_for_the_members_of_0_7_that_have_the_same_name() -> No
         assert not rules.may_upgrade(THREE, own, reports, TENURE)
         assert not rules.needs_state(THREE, own, reports, [])
     assert rules.may_upgrade(THREE, own, {1: own, 2: own}, TENURE)
+
+
+def test_a_peers_outdated_view_does_not_bring_a_failed_build_back() -> None:
+    failed, unaware = replace(NEW, failure="the upgrade has failed"), replace(NEW, wants=Build("B"))
+    assert rules.next_tenure(THREE, TENURE, {1: unaware, 2: failed, 3: OLD}) is None
+    assert rules.successor(THREE, TENURE, {1: unaware, 2: failed}) == Build("B")
+
+
+def test_a_second_pause_waits_for_the_outcome_of_the_first() -> None:
+    paused = TENURE.continued(is_paused=True)
+    resumed = paused.continued(is_paused=False)
+    rehearsing = replace(NEW, condition=Condition.CURRENT, tenure=paused)
+    reports = {1: rehearsing, 2: NEW, 3: replace(OLD, tenure=resumed)}
+    assert rules.next_tenure(THREE, resumed, reports) is None
+    reports[1] = replace(rehearsing, tenure=resumed)
+    assert rules.next_tenure(THREE, resumed, reports) == resumed.continued(is_paused=True)

@@ -216,13 +216,20 @@ def wanted_build(configuration: Configuration, reports: Reports) -> Build | None
     return max(named, key=lambda each: (has_majority(each), tenure.allows(each), each), default=None)
 
 
+def _may_be_wanted(configuration: Configuration, build: Build, reports: Reports) -> bool:
+    """Whether the missing reports could explain that a peer wants a build. If not, its view is outdated."""
+    reliable, unheard = _reliable(reports), set(configuration.ids).difference(reports)
+    alike = _with_build(reliable, Build(build.name))
+    is_last = len(alike) == len(reliable) and is_quorum(configuration, {*unfit(reports), *unheard})
+    return is_last or is_quorum(configuration, {*alike, *unheard})
+
+
 def successor(configuration: Configuration, tenure: Tenure, reports: Reports) -> Build | None:
     """Return the build that is due to replace the one in force, if any."""
     own_view, reliable = wanted_build(configuration, reports), _reliable(reports)
     views = [own_view] if own_view else [each.wants for each in reports.values() if each.wants]
-    return max(
-        (each for each in views if not tenure.allows(each) and _with_build(reliable, each)), default=None
-    )
+    others = [each for each in views if not tenure.allows(each) and _with_build(reliable, each)]
+    return max((each for each in others if _may_be_wanted(configuration, each, reports)), default=None)
 
 
 # ---- Switching
@@ -251,6 +258,14 @@ def first_tenure(
     return None
 
 
+def _awaits_outcome(build: Build, tenure: Tenure, reports: Reports) -> bool:
+    """Whether a build may have failed in a pause that has ended, and that report is still on its way."""
+    return any(
+        each.identity.matches(build) and each.tenure.is_paused and each.tenure.is_followed_by(tenure)
+        for each in _having(reports, Condition.CURRENT).values()
+    )
+
+
 def next_tenure(configuration: Configuration, tenure: Tenure, reports: Reports) -> Tenure | None:
     """Return the tenure that pauses the build in force, or resumes it, if either is due."""
     staying, executors = _staying(reports), _in_force(_reliable(reports), tenure)
@@ -259,6 +274,8 @@ def next_tenure(configuration: Configuration, tenure: Tenure, reports: Reports) 
     if (due := successor(configuration, tenure, reports)) is not None and not is_stuck:
         if _has_hasty(reports):
             return Tenure(tenure.number + 1, due.name)
+        if can_go_on and _awaits_outcome(due, tenure, reports):
+            return None
         return None if tenure.is_paused else tenure.continued(is_paused=True)
     if tenure.is_paused and can_go_on:
         return tenure.continued(is_paused=False)
