@@ -20,7 +20,7 @@ from oarlock.machine.built_in.tenure import (
     stamped,
 )
 from oarlock.machine.values.calls import decode_call
-from oarlock.machine.versions import SWITCH
+from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.raft.types import Entry, EntryKind
 from oarlock.runtime.proposals import TAG_BYTES
 
@@ -46,7 +46,7 @@ class BuildGate:
         is_manual: Whether upgrades are left to an operator, so that a build has to suit the earlier version.
         is_rehearsing: Whether upgrades are running that will be undone.
         failed_upgrade: Why their rehearsal has failed, or "".
-        unreadable: Why this member could not load its newest snapshot, and so has no state; otherwise "".
+        unreadable: Why this member's code could not load the state, so that it has none; otherwise "".
         on_change: Called when the tenure changes, a snapshot is installed, or the member begins to stand by.
     """
 
@@ -152,6 +152,11 @@ class BuildGate:
                     return place + 1  # The next entries are judged by the new tenure.
                 self.awaits = new
                 return place
+            if not tenure.number and self._is_too_new(entry):
+                if not place:
+                    self._held_version = version = _version_in(tenure, entry)
+                    self.lose_state(NewerVersion(f"the state was migrated to version {version}"))
+                return place
             if not is_in_force and entry.kind is EntryKind.COMMAND and entry.index > self.accepted_at:
                 call = call_in(entry.data[TAG_BYTES:])
                 if (
@@ -164,6 +169,10 @@ class BuildGate:
                         return place
                     self.custody = rules.Custody(due=entry.index)
         return len(entries)
+
+    def _is_too_new(self, entry: Entry) -> bool:
+        """Whether an entry from before the first tenure switches to a version that this build lacks."""
+        return bool(self.own.name) and _version_in(self.tenure, entry) > self._adapter.code_version
 
     def _may_inherit(self, index: int, name: str) -> bool:
         return index <= self.inherited_at and rules.may_inherit(
@@ -193,7 +202,7 @@ class BuildGate:
         self._note_tenure()
 
     def lose_state(self, error: Exception) -> None:
-        """Note that this member's code has refused the snapshot with which its log begins."""
+        """Note that this member's code has refused its snapshot, or the version of the state."""
         self.custody, self.backlog, self.unreadable = rules.Custody(is_native=False), 0, str(error)
         self.on_change()
 

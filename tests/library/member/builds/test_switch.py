@@ -10,6 +10,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict
+from oarlock.library.consistency.build_gate import BuildGate
 from oarlock.library.member import safeguards
 from oarlock.library.member.builds import deployment
 from oarlock.library.member.builds.rehearsal import Rehearsal
@@ -296,3 +297,23 @@ async def test_an_edited_command_does_not_execute_what_a_lost_member_has_answere
     await shops.start("c", Euros)
     await until(shops["b"].health)
     assert await pay(shops["b"]) == 4
+
+
+async def test_a_build_that_is_too_old_for_the_first_version_votes_and_forwards(shops, monkeypatch) -> None:
+    adopt_builds = Switch._adopt_builds
+
+    async def adopt_after_the_first_version(switch: Switch) -> None:
+        if switch._adapter.version == 2:
+            await adopt_builds(switch)
+
+    monkeypatch.setattr(Switch, "_adopt_builds", adopt_after_the_first_version)
+    monkeypatch.setattr(BuildGate, "may_snapshot", False)  # The old build has to meet the entry itself.
+    await shops.start("abc", Cents)
+    await pay(shops["c"])
+    await crash(shops, "c")
+    await shops.start("c", Euros, waits=False)
+    await until_problem(shops["c"], "the state was migrated to version 2")
+    await shops.stop("a")
+    assert await pay(shops["c"]) == 2
+    await shops.deploy("c", Cents)
+    assert await pay(shops["c"]) == 3
