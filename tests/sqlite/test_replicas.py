@@ -11,6 +11,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ import pytest
 
 import oarlock
 from oarlock.cli.replica.past import MemberPast
+from oarlock.library.backups import write_backup
 from oarlock.library.member import safeguards
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage.files import DiskUsage, RealFiles
@@ -97,7 +99,7 @@ async def test_a_past_state_is_shown_written_out_and_restored(
     past = MemberPast(tmp_path / "a", "tests.sqlite.members:IndexedBank")
     past.show_state(index)
     assert "accounts 3 audit 1" in " ".join(filter(str.isalnum, capsys.readouterr().out.split()))
-    past.back_up(tmp_path / "past", index)
+    past.back_up(partial(write_backup, tmp_path / "past"), index)
     oarlock.restore(tmp_path / "past", tmp_path / "b", name="b", initial_cluster={"b": cluster.urls["b"]})
     restored = await cluster.start(IndexedBank, "b", "b")
     assert await restored.query(Bank.balances) == {"ann": 995, "bob": 1005, "eve": 1000}

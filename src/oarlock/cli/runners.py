@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Coroutine, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from oarlock.cli.failure import Failure
@@ -12,6 +13,18 @@ if TYPE_CHECKING:
     pass
 
 Result = TypeVar("Result")
+
+
+@contextmanager
+def interruptible() -> Iterator[None]:
+    """Let SIGTERM and SIGHUP raise `KeyboardInterrupt`, so that blocking code removes its temporary files."""
+    with ExitStack() as handlers:
+        for number in (signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)):
+            if signal.getsignal(number) is signal.SIG_DFL:
+                with suppress(ValueError):  # Only the main thread can handle signals.
+                    signal.signal(number, signal.default_int_handler)
+                    handlers.callback(signal.signal, number, signal.SIG_DFL)
+        yield
 
 
 def run_async(main: Coroutine[Any, Any, Result]) -> Result:

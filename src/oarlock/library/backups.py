@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import os
 import tempfile
-from collections.abc import Iterable, Iterator
-from contextlib import closing, suppress
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
+from typing import cast
 
 from oarlock.errors import CorruptSnapshot, StorageError
 from oarlock.host.clock import monotonic
@@ -18,10 +22,21 @@ from oarlock.machine.snapshots.census import Stepwise
 from oarlock.raft.types import Snapshot
 from oarlock.runtime.pacing import throttled
 from oarlock.runtime.runtime import Runtime
-from oarlock.storage.files import RealFile, RealFiles
-from oarlock.storage.snapshot_file import BLOCK_BYTES, BlockReader, BlockWriter, read_footer
+from oarlock.storage.files import File, RealFile, RealFiles
+from oarlock.storage.snapshot_file import (
+    BLOCK_BYTES,
+    BlockReader,
+    BlockWriter,
+    Label,
+    checksum_of,
+    read_footer,
+)
 
 _log = logging.getLogger("oarlock.library")
+
+READER_SECONDS = 5.0
+"""How long a named pipe may be without a reader."""
+_POLL_SECONDS = 0.05
 
 
 async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path, large: LargeCaptures | None) -> int:
@@ -40,7 +55,8 @@ async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path, large: 
     try:
         capture = await large.snapshot(begin) if large is not None and large.is_needed else machine.capture()
         with closing(capture):
-            await asyncio.to_thread(write_backup, path, snapshot, _paced(capture.chunks()))
+            build = machine.extensions.tenure.build
+            await asyncio.to_thread(write_backup, path, snapshot, _paced(capture.chunks()), build)
     except CaptureFailed as error:
         raise StorageError(f"{path}: cannot write the backup: {error}") from error
     for each in getattr(capture, "omissions", ()):
@@ -50,7 +66,7 @@ async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path, large: 
 
 def check_target(path: Path) -> None:
     """Raise `StorageError` if the path is inside a data directory, where a backup could overwrite data."""
-    for directory in path.resolve().parents:
+    for directory in Path(os.path.realpath(path)).parents:
         if os.path.exists(directory / "IDENTITY") and os.path.exists(directory / "LOCK"):
             raise StorageError(f"{path}: cannot write the backup into the data directory {directory}")
 
@@ -63,28 +79,77 @@ def _paced(chunks: Iterator[bytes]) -> Iterator[bytes]:
             yield chunk
 
 
-def write_backup(path: Path, snapshot: Snapshot, chunks: Iterable[bytes]) -> None:
+def write_backup(path: Path, snapshot: Snapshot, chunks: Iterable[bytes], build: str | None = None) -> None:
     """Write and fsync a backup that only its owner can read. Blocks. Raises `StorageError`.
 
-    An existing file is replaced atomically. A backup that this one does not continue is kept beside it.
+    An existing file is replaced atomically. A backup that this one does not continue is kept beside it. A
+    link is followed, and a pipe or a device is written to.
     """
+    label = Label(int(time.time()), build)
+    try:
+        if path.exists() and not path.is_file():
+            with open(_open_pipe(path), "wb") as pipe:
+                stream_backup(pipe.write, snapshot, chunks, label)
+        else:
+            _replace(Path(os.path.realpath(path)) if path.is_symlink() else path, snapshot, chunks, label)
+    except OSError as error:
+        raise StorageError(f"{path}: cannot write the backup: {error.strerror or error}") from None
+
+
+def stream_backup(
+    write: Callable[[bytes], object], snapshot: Snapshot, chunks: Iterable[bytes], label: Label
+) -> None:
+    """Pass the bytes of a backup to a function, in order."""
+    _fill(cast(File, _Stream(write)), snapshot, chunks, label)
+
+
+class _Stream:
+    """As much of a `File` as a `BlockWriter` uses, which only appends."""
+
+    def __init__(self, write: Callable[[bytes], object]) -> None:
+        self._write = write
+
+    def pwrite(self, data: bytes, offset: int) -> None:
+        self._write(data)
+
+    def fdatasync(self) -> None:
+        """Leave durability to the receiver."""
+
+
+def _fill(file: File, snapshot: Snapshot, chunks: Iterable[bytes], label: Label) -> None:
+    writer = BlockWriter(file, BLOCK_BYTES)
+    for chunk in chunks:
+        writer.add(chunk)
+    writer.finish(snapshot, label)
+
+
+def _open_pipe(path: Path) -> int:
+    if not path.is_fifo():
+        return os.open(path, os.O_WRONLY)
+    deadline = monotonic() + READER_SECONDS
+    while monotonic() < deadline:
+        try:
+            descriptor = os.open(path, os.O_WRONLY | os.O_NONBLOCK)
+        except OSError as error:
+            if error.errno != errno.ENXIO:
+                raise
+            time.sleep(_POLL_SECONDS)
+        else:
+            os.set_blocking(descriptor, True)
+            return descriptor
+    raise OSError("no program reads this pipe: start the reader first")
+
+
+def _replace(path: Path, snapshot: Snapshot, chunks: Iterable[bytes], label: Label) -> None:
     files, temporary = RealFiles(), None
     try:
         descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", suffix=".tmp", dir=path.parent)
         os.close(descriptor)
-        file = files.open(temporary := Path(name))
-        try:
-            writer = BlockWriter(file, BLOCK_BYTES)
-            for chunk in chunks:
-                writer.add(chunk)
-            writer.finish(snapshot)
-        finally:
-            file.close()
+        with closing(files.open(temporary := Path(name))) as file:
+            _fill(file, snapshot, chunks, label)
         _keep_unless_continued(path, snapshot)
         files.rename(temporary, path)
         files.sync_dir(path.parent)
-    except OSError as error:
-        raise StorageError(f"{path}: cannot write the backup: {error.strerror or error}") from None
     finally:
         if temporary is not None:
             with suppress(OSError):
@@ -115,27 +180,52 @@ def read_backup(path: Path) -> tuple[Snapshot, Iterator[bytes]]:
         StorageError: The file cannot be read, or is not a backup. The returned iterator can also raise
             `StorageError`.
     """
-    try:
-        file = ReadOnlyFiles().open(path)
-        try:
-            footer = read_footer(file, path)
-        finally:
-            file.close()
-    except OSError as error:
-        raise StorageError(f"{path}: cannot read the backup: {error.strerror or error}") from None
-    except CorruptSnapshot as error:
-        raise StorageError(f"{path}: this is not a complete backup of a Replica: {error.reason}") from None
+    backup = BackupFile.at(path)
+    return backup.snapshot, backup.chunks()
 
-    def chunks() -> Iterator[bytes]:
+
+class BackupFile:
+    """A complete backup, wherever it is stored. Everything blocks, and raises `StorageError`.
+
+    Args:
+        name: What messages call it.
+        open_file: Opens it for reading.
+    """
+
+    def __init__(self, name: str, open_file: Callable[[], File]) -> None:
+        self.name = name
+        self._open_file = open_file
+        with self._opened("this is not a complete backup of a Replica") as file:
+            self.footer = read_footer(file, Path(name))
+        self.snapshot = self.footer.stored.snapshot
+
+    @classmethod
+    def at(cls, path: Path) -> BackupFile:
+        if os.path.exists(path) and path.is_fifo():
+            raise StorageError(f"{path}: cannot read a backup from a pipe: save it to a file first")
+        return cls(str(path), partial(ReadOnlyFiles().open, path))
+
+    def chunks(self) -> Iterator[bytes]:
+        """Yield the state, and verify it meanwhile."""
+        path, footer = Path(self.name), self.footer
+        with self._opened("the backup is damaged") as file:
+            yield from BlockReader(file, path, footer.stored.size, footer.block_bytes).pieces()
+            if read_footer(file, path) != footer:
+                raise OSError("it was replaced meanwhile: try again")
+
+    def verify(self) -> None:
+        if checksum_of(self.chunks()) != self.footer.stored.checksum:
+            raise StorageError(f"{self.name}: the backup is damaged: its data has a wrong checksum")
+
+    @contextmanager
+    def _opened(self, if_corrupt: str) -> Iterator[File]:
         try:
-            with closing(ReadOnlyFiles().open(path)) as file:
-                yield from BlockReader(file, path, footer.stored.size, footer.block_bytes).pieces()
+            with closing(self._open_file()) as file:
+                yield file
         except OSError as error:
-            raise StorageError(f"{path}: cannot read the backup: {error.strerror or error}") from None
+            raise StorageError(f"{self.name}: cannot read the backup: {error.strerror or error}") from None
         except CorruptSnapshot as error:
-            raise StorageError(f"{path}: the backup is damaged: {error.reason}") from None
-
-    return footer.stored.snapshot, chunks()
+            raise StorageError(f"{self.name}: {if_corrupt}: {error.reason}") from None
 
 
 class ReadOnlyFiles(RealFiles):

@@ -57,6 +57,15 @@ _unpack_crc = struct.Struct("<I").unpack_from
 _pack_number = struct.Struct("<Q").pack
 
 
+class Label(msgspec.Struct, frozen=True):
+    """What a backup tells people about itself. Nothing depends on it, and earlier releases skip it."""
+
+    date: int
+    """The Unix time at which it was written."""
+    build: str | None = None
+    """The build in force: "" if there was none, and None if the writer could not tell."""
+
+
 class Footer(msgspec.Struct, frozen=True, array_like=True):
     """The footer of a snapshot file, which describes its content.
 
@@ -66,6 +75,7 @@ class Footer(msgspec.Struct, frozen=True, array_like=True):
     format_version: int
     block_bytes: int
     stored: StoredSnapshot
+    label: Label | None = None
 
 
 def block_crc(number: int, data: bytes) -> int:
@@ -81,8 +91,9 @@ def data_bytes(size: int, block_bytes: int) -> int:
     return size + -(-size // block_bytes) * _CRC_BYTES
 
 
-def encode_footer(stored: StoredSnapshot, block_bytes: int) -> bytes:
-    payload = msgspec.msgpack.encode(Footer(FORMAT_VERSION, block_bytes, stored))
+def encode_footer(stored: StoredSnapshot, block_bytes: int, label: Label | None = None) -> bytes:
+    fields = FORMAT_VERSION, block_bytes, stored
+    payload = msgspec.msgpack.encode(fields if label is None else Footer(*fields, label))
     return payload + _TRAILER.pack(len(payload), _footer_crc(payload), _MAGIC)
 
 
@@ -161,13 +172,13 @@ class BlockWriter:
         for begin in range(0, whole, step):
             self._write(data[begin : min(begin + step, whole)])
 
-    def finish(self, snapshot: Snapshot) -> StoredSnapshot:
+    def finish(self, snapshot: Snapshot, label: Label | None = None) -> StoredSnapshot:
         """Write the remaining data and the footer, and sync the file, but not its directory."""
         if self._rest:
             self._write(self._rest)
         stored = StoredSnapshot(snapshot, self.size, self.checksum)
         end = data_bytes(self.size, self._block_bytes)
-        self._file.pwrite(encode_footer(stored, self._block_bytes), end)
+        self._file.pwrite(encode_footer(stored, self._block_bytes, label), end)
         self._file.fdatasync()
         return stored
 

@@ -212,8 +212,13 @@ def status_command(file: Path, **options: Any) -> None:
     """Check a snapshot file, and describe its contents.
 
     Prints the hash, revision, number of keys and size. FILE may also be an etcd snapshot. The hash matches
-    `endpoint hashkv` and `etcdutl hashkv`, not `etcdutl snapshot status`.
+    `endpoint hashkv` and `etcdutl hashkv`, not `etcdutl snapshot status`. A backup of a Replica is
+    described as by `oarlock inspect`.
     """
+    from oarlock.cli.replica.backups import show_backup
+
+    if show_backup(file, as_json=options["write_out"] == "json"):
+        return
     everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
     with temporary_store(file) as store:
         digest, revision, keys = store.hash(), store.revision, store.range(everything).count

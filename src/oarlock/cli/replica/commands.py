@@ -5,8 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from functools import partial
-from itertools import count, islice, takewhile
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,11 +15,11 @@ from oarlock.cli.failure import Failure
 from oarlock.cli.flags import Command, group
 from oarlock.cli.options import json_option
 from oarlock.cli.output import table
-from oarlock.cli.replica import changes, dashboard, jobs, values
+from oarlock.cli.replica import backups, changes, dashboard, jobs, values
 from oarlock.cli.replica.client import as_json, client_options, endpoints_of
-from oarlock.cli.replica.cluster import COMMANDS, DIRECTORY, FILE, timeout_option, with_cluster
+from oarlock.cli.replica.cluster import COMMANDS, FILE, timeout_option, with_cluster
 from oarlock.cli.replica.tie_breaker import tie_breaker_command
-from oarlock.errors import CommandFailed, OarlockError, StorageError, UsageError
+from oarlock.errors import CommandFailed, OarlockError, UsageError
 from oarlock.host.escaping import printable_json
 
 if TYPE_CHECKING:
@@ -47,7 +46,7 @@ def replica_command() -> None:
     """
 
 
-for _each in (*COMMANDS, *values.COMMANDS, *jobs.COMMANDS, *changes.COMMANDS):
+for _each in (*COMMANDS, *values.COMMANDS, *jobs.COMMANDS, *changes.COMMANDS, *backups.COMMANDS):
     replica_command.add_command(_each)
 replica_command.add_command(dashboard.dashboard_command)
 replica_command.add_command(tie_breaker_command)
@@ -164,131 +163,6 @@ def _snapshot(data_dir: Path, timeout: float) -> None:
     click.echo(f"The member has a snapshot up to index {send_request(data_dir, 'snapshot', timeout)}.")
 
 
-@replica_command.command("backup", short_help="Write the state of a cluster to a file.")
-@click.argument("data_dir", nargs=-1, type=_EXISTING, metavar="[DATA_DIR]")
-@click.argument("file", type=FILE)
-@click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
-@click.option("--until", metavar="POINT", help="Write the state at this earlier index, marker or time.")
-@click.option("--machine", metavar="MODULE:CLASS", help="For --until: the member's class, if it is your own.")
-@_timeout
-def _backup(
-    data_dir: tuple[Path, ...],
-    file: Path,
-    config: Path | None,
-    until: str | None,
-    machine: str | None,
-    timeout: float,
-) -> None:
-    """Write the state of a cluster, or of the member in DATA_DIR, to FILE.
-
-    If the member is running, the backup includes every command acknowledged so far. If the member was stopped
-    cleanly, the backup includes every command that the member had applied.
-
-    To take back a mistake, find its index with `oarlock inspect DATA_DIR`, and give the index before it as
-    --until. This needs DATA_DIR, whose member may be running or not.
-    """
-    from oarlock.library.backups import check_target
-    from oarlock.library.remote.settings import find_endpoints
-
-    if until is not None and not data_dir:
-        raise UsageError("--until reads a member's own files: run this on its host, and give its DATA_DIR")
-    if machine and until is None:
-        raise UsageError("--machine is only for --until")
-    if len(data_dir) + bool(config) > 1 or not (data_dir or config or os.environ.get("OARLOCK_CLUSTER")):
-        raise UsageError("give either one DATA_DIR or --config admin.toml, and the FILE to write")
-    check_target(file)
-    if until is not None:
-        from oarlock.cli.replica.past import MemberPast
-
-        past = MemberPast(data_dir[0], machine)
-        past.back_up(file, index := past.index_of(until))
-    elif data_dir:
-        index = _copy_backup(data_dir[0], file, timeout)
-    else:
-        fetch = partial(_fetch_backup, file, timeout)
-        index = with_cluster(find_endpoints(config), min(timeout, _CONNECT_SECONDS), fetch)
-    click.echo(f"{file} has the state up to index {index}.")
-
-
-async def _fetch_backup(file: Path, timeout: float, access: RemoteAccess) -> int:
-    import asyncio
-
-    from oarlock.decoders import msgpack_decoder
-    from oarlock.library.backups import write_backup
-    from oarlock.library.remote.messages import GetStatus, ReadBackup
-    from oarlock.raft.types import Snapshot
-
-    async def read(piece: int) -> bytes:
-        seconds = min(timeout, _CONNECT_SECONDS) if piece else timeout
-        return await access.ask(partial(ReadBackup, piece), seconds, repeat=True)
-
-    snapshot = msgpack_decoder(Snapshot).decode(await read(0))
-    pieces = (asyncio.run_coroutine_threadsafe(read(piece), access.loop()).result() for piece in count(1))
-    await asyncio.to_thread(write_backup, file, snapshot, takewhile(bool, pieces))
-    status = json.loads(await access.ask(GetStatus, timeout, repeat=True))
-    for text in status["machine"]["warnings"]:
-        click.echo(f"Warning: {text}", err=True)
-    return snapshot.index
-
-
-def _copy_backup(data_dir: Path, file: Path, timeout: float) -> int:
-    from oarlock.library.backups import read_backup, write_backup
-    from oarlock.library.consistency.past import Past
-    from oarlock.library.consistency.replay import newest_snapshot
-    from oarlock.library.member.admin_requests import is_running, send_request
-
-    if is_running(data_dir):
-        send_request(data_dir, "snapshot", timeout)
-        _warn_of(data_dir, "omissions", timeout)
-    elif not Past(data_dir).is_all_in_snapshot():
-        raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
-    snapshot, chunks = read_backup(newest_snapshot(data_dir))
-    write_backup(file, snapshot, chunks)
-    return snapshot.index
-
-
-@replica_command.command("restore", short_help="Create a member's data directory from a backup.")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
-@click.argument("data_dir", type=DIRECTORY, required=False)
-@click.option("--config", type=FILE, help="The member's file, with defaults for DATA_DIR and all options.")
-@click.option("--name", help="The name of this member.")
-@click.option("--initial-cluster", help="All members, as a=http://host:port,b=…")
-@click.option("--token", help="The cluster token that the program uses. [oarlock]")
-def _restore(
-    file: Path,
-    data_dir: Path | None,
-    config: Path | None,
-    name: str | None,
-    initial_cluster: str | None,
-    token: str | None,
-) -> None:
-    """Create DATA_DIR for one member of a new cluster, from the backup FILE."""
-    from oarlock.library.backups import read_backup
-    from oarlock.library.config_files import MemberFile, data_path, read_file
-    from oarlock.library.identity import initial_members
-    from oarlock.library.restore import restore
-    from oarlock.ready.revocations import check_hosts
-
-    if config is not None:
-        own = read_file(config, MemberFile)
-        data_dir, name = data_dir or data_path(own.data_dir, config.parent), name or own.name
-        if not initial_cluster:
-            check_hosts(config, own, read_backup(file)[0].configuration)
-        initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
-    if data_dir is None or name is None or initial_cluster is None:
-        raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
-    token = "oarlock" if token is None else token
-    index = restore(file, data_dir, name=name, initial_cluster=initial_cluster, token=token)
-    if len(initial_members(initial_cluster, token)) > 1:
-        advice = "Restore the others, then start them all."
-    else:
-        advice = (
-            "Start this member, and let any others join it with empty directories. "
-            "Do not restore them: each would become a cluster of its own."
-        )
-    click.echo(f"{data_dir} has the state up to index {index}. {advice}")
-
-
 @replica_command.command(
     "upgrade", short_help="Enable the features of this release, once all members run it."
 )
@@ -307,7 +181,7 @@ def _upgrade(data_dir: Path | None, config: Path | None) -> None:
     if data_dir is None:
         return with_cluster(find_endpoints(config), _CONNECT_SECONDS, _upgrade_cluster)
     click.echo(f"The cluster is at version {send_request(data_dir, 'upgrade', 60.0)}.")
-    _warn_of(data_dir, "level", 60.0)
+    backups.warn_of(data_dir, "level", 60.0)
 
 
 async def _upgrade_cluster(access: RemoteAccess) -> None:
@@ -347,29 +221,3 @@ def _accept_build(data_dir: Path, yes: bool) -> None:
     )
     if not yes:
         raise Failure("nothing was changed. If any member is down, first try to start it; else add --yes")
-
-
-def _warn_of(data_dir: Path, request: str, timeout: float) -> None:
-    """Ask the member a question, and print its objection, if any."""
-    from oarlock.library.member.admin_requests import send_request
-
-    try:
-        send_request(data_dir, request, timeout)
-    except OarlockError as error:
-        if error.code != "unsupported_request":  # The member runs an earlier release.
-            click.echo(f"Warning: {error}", err=True)
-
-
-def show_backup(file: Path) -> bool:
-    """Describe a backup of a `Replica` for `oarlock inspect`. Return False for any other kind of file."""
-    from oarlock.library.backups import read_backup
-
-    try:
-        snapshot, chunks = read_backup(file)
-    except StorageError:
-        return False
-    size = sum(map(len, chunks))
-    click.echo(
-        f"{file}: a snapshot, or a backup of a Replica, with {size} bytes up to index {snapshot.index}"
-    )
-    return True

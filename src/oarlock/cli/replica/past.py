@@ -21,11 +21,17 @@ import click
 import msgspec
 
 from oarlock.cli.output import table
+from oarlock.cli.replica.backups import Write
 from oarlock.errors import DECODE_ERRORS, CommandFailed, IncompatibleCode, StorageError, UsageError
-from oarlock.library.backups import write_backup
 from oarlock.library.consistency.logged_calls import call_in, describe, format_call, name_of
 from oarlock.library.consistency.past import Past, command_of
-from oarlock.library.consistency.points import boundary_at, describe_doubt, index_of, parse_point
+from oarlock.library.consistency.points import (
+    boundary_at,
+    check_not_future,
+    describe_doubt,
+    index_of,
+    parse_point,
+)
 from oarlock.library.named.client.json_values import to_json
 from oarlock.library.named.state.steps import LoggedStep
 from oarlock.library.named.state.structures import Structures
@@ -101,7 +107,8 @@ class MemberPast:
 
     def index_of(self, text: str) -> int:
         """Return the log index that an option stands for, and show it if it is not obvious."""
-        index = index_of(self._past, point := parse_point(text))
+        check_not_future(self._past, point := parse_point(text))
+        index = index_of(self._past, point)
         if isinstance(point, datetime):
             click.echo(f"The last command up to {moment(int(point.timestamp()))} has the index {index}.")
         elif isinstance(point, int) and point != index:
@@ -148,16 +155,16 @@ class MemberPast:
             advice = f"did you mean {similar[0]!r}?" if similar else "--summary alone lists the names"
             click.echo(f"Warning: the member knows no command {pattern!r}: {advice}", err=True)
 
-    def back_up(self, file: Path, until: int) -> None:
+    def back_up(self, write: Write, until: int) -> None:
         """Write the state at an index to a backup."""
         position = self._past.state_at(adapter := self._new_adapter(), until).position
         if not adapter.can_snapshot:
             raise UsageError(f"cannot write a backup: {_lack_of_snapshots(adapter)}")
         try:
             with closing(adapter.capture()) as capture:
-                write_backup(file, position, capture.chunks())
+                write(position, capture.chunks(), adapter.extensions.tenure.build)
         except CaptureFailed as error:
-            raise StorageError(f"{file}: cannot write the backup: {error}") from None
+            raise StorageError(f"cannot write the backup: {error}") from None
         for each in getattr(capture, "omissions", ()):
             click.echo(f"Warning: the backup is incomplete: {each}", err=True)
 

@@ -68,7 +68,7 @@ def inspect_command(
       oarlock inspect data --command clear --machine shop:Shop
       oarlock inspect data --state 1233 --machine shop:Shop
     """
-    from oarlock.cli.replica.commands import show_backup
+    from oarlock.cli.replica.backups import show_backup
 
     etcd, limit = path / "member" / "snap" / "db", selected["limit"]
     if path.is_dir() and not etcd.exists():

@@ -5,14 +5,14 @@ from __future__ import annotations
 import logging
 import math
 import re
-from contextlib import suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from itertools import takewhile
 from typing import NamedTuple, SupportsIndex
 
 from oarlock.errors import UsageError
 from oarlock.library.consistency.logged_calls import call_in
 from oarlock.library.consistency.past import Past, command_of
+from oarlock.library.consistency.typed_times import parse_time
 from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.versions import SWITCH, mark_of
 from oarlock.raft.types import COMMAND, Entry
@@ -24,6 +24,8 @@ _NUMBER = re.compile(r"[+-]?\d[\d_]{0,30}")
 _MARKER = re.compile(r"(\d{1,20}):[0-9a-f]{8}")
 _EPOCH_MIN = 10**15
 """An epoch counts the microseconds since 1970, and no log has that many entries."""
+_ROUNDING_SECONDS = 2
+"""`oarlock inspect` may list a command with a time that is this far ahead."""
 
 
 class Marker(NamedTuple):
@@ -53,7 +55,8 @@ class Boundary(NamedTuple):
 
 def parse_point(given: object) -> Point:
     """Return the point that a number, a `datetime` or a text stands for. Raises `UsageError`."""
-    with suppress(ValueError, OverflowError):
+    cause = ""
+    try:
         point = _parse_text(given.strip()) if isinstance(given, str) else given
         if isinstance(point, datetime):
             return point.astimezone()
@@ -61,8 +64,12 @@ def parse_point(given: object) -> Point:
             return point
         if isinstance(point, SupportsIndex) and int(point) >= 1:
             return int(point)
+    except UsageError:
+        raise
+    except (ValueError, OverflowError) as error:
+        cause = f" ({error})" if str(error) else ""
     raise UsageError(
-        f"{given!r:.100} is no point in the log: give an index of at least 1, a marker such as "
+        f"{given!r:.100} is no point in the log{cause}: give an index of at least 1, a marker such as "
         "200013:5c0e77a1, or a time such as '2026-03-02 14:05:31 UTC' or 2026-03-02T15:05+01:00"
     )
 
@@ -72,12 +79,7 @@ def _parse_text(text: str) -> Point:
         return int(text)
     if marker := _MARKER.fullmatch(text):
         return Marker(int(marker[1]), text)
-    time = datetime.fromisoformat(re.sub(r" ?UTC$", "Z", text.upper()))
-    # The text may come from the host's logs, or from `oarlock inspect`, which prints UTC.
-    if time.tzinfo is None and time.astimezone().utcoffset():
-        local = time.astimezone().isoformat()
-        raise UsageError(f"{text!r} needs a time zone: write '{time} UTC', or {local} for local time")
-    return time
+    return parse_time(text)
 
 
 def index_of(past: Past, point: Point) -> int:
@@ -91,6 +93,18 @@ def index_of(past: Past, point: Point) -> int:
     if isinstance(point, Marker):
         return _checked_index(past, point)
     return _without_epoch(past, point)
+
+
+def check_not_future(past: Past, point: Point) -> None:
+    """Raise `UsageError` for a time that has yet to come, which was probably meant in another time zone."""
+    if not isinstance(point, datetime):
+        return
+    time, now = point.timestamp(), datetime.now(UTC).timestamp()
+    if time > now + _ROUNDING_SECONDS and boundary_at(past, time).is_at_end:
+        raise UsageError(
+            f"{moment(int(time))} is in the future, so it would include every command: it is "
+            f"{moment(int(now))} on this host. Add the time zone that you mean, such as Europe/Berlin"
+        )
 
 
 def _checked_index(past: Past, marker: Marker) -> int:

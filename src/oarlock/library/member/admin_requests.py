@@ -45,6 +45,13 @@ def is_running(data_dir: Path) -> bool:
 
 def send_request(data_dir: Path, request: str, timeout: float) -> int:
     """Send a request to the running member, and return the result. Blocks. Raises `OarlockError`."""
+    if not (text := response_to(data_dir, request, timeout)).isdecimal():
+        raise OarlockError(text)
+    return int(text)
+
+
+def response_to(data_dir: Path, request: str, timeout: float) -> str:
+    """Like `send_request`, but return the response as it is, even if it is an error message."""
     if not is_running(data_dir):
         raise DataDirError(f"{data_dir}: the member is not running")
     path = data_dir / f"{request}.{secrets.token_hex(8)}.order"
@@ -71,12 +78,10 @@ def send_request(data_dir: Path, request: str, timeout: float) -> int:
     text = response.decode(errors="replace").strip()
     if text == _UNSUPPORTED:
         raise with_code(OarlockError(text), "unsupported_request")
-    if not text.isdecimal():
-        raise OarlockError(text)
-    return int(text)
+    return text
 
 
-async def serve_requests(data_dir: Path, handlers: Mapping[str, Callable[[], Awaitable[int]]]) -> None:
+async def serve_requests(data_dir: Path, handlers: Mapping[str, Callable[[], Awaitable[object]]]) -> None:
     """Execute the admin requests that appear in a data directory. Runs until cancelled."""
     while True:
         await asyncio.sleep(_SCAN_SECONDS)

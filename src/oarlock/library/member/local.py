@@ -24,7 +24,6 @@ from oarlock.errors import (
 )
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.host.concurrency.loop_affinity import LoopAffinity, running_loop
-from oarlock.host.timeouts import wait_for
 from oarlock.library.access import (
     CLOSED,
     NOT_STARTED,
@@ -45,6 +44,7 @@ from oarlock.library.member.features import Restored
 from oarlock.library.member.feed import CommandFeed
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.reachability import Reachability
+from oarlock.library.member.row_check import RowCheck
 from oarlock.library.members import unseated
 from oarlock.library.methods import Methods
 from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_state
@@ -113,6 +113,7 @@ class LocalAccess(MemberAccess):
         self._describe = describe
         self._components: Components
         self._reachability: Reachability
+        self._row_check: RowCheck
         self.sources = source_files(machine)
         self.code = code_of(self.sources)
         self._assembly = assembly
@@ -167,6 +168,7 @@ class LocalAccess(MemberAccess):
                 admin_handlers=self._admin_handlers(),
             )
             self.frontend = components.frontend
+            self._row_check = RowCheck(runtime, components.machine)
             self.feed = CommandFeed(self.frontend.reads)
             parts.callback(self.feed.stop)
             self._reachability = Reachability(runtime)
@@ -345,9 +347,7 @@ class LocalAccess(MemberAccess):
         if (router := self.frontend.reads.router) is not None:
             await router.wait_for_first_build(running_loop().time() + seconds)
         await self.frontend.reads.barrier(seconds)
-        self.frontend.reads.check_readable()
-        if not self._components.machine.gate.has_own_state:
-            raise with_code(Busy("this member stands by: ask one with the build in force"), "other_build")
+        self._check_own_state()
         if not self._machine.can_snapshot:
             raise UsageError(
                 f"{self.commands.label} needs annotated attributes, or the methods `snapshot` and `restore`, "
@@ -355,23 +355,35 @@ class LocalAccess(MemberAccess):
             )
         if backup is not None:
             check_target(backup)
-        safeguards, large = self._components.safeguards, self._components.machine.captures
-        writing = safeguards.snapshot() if backup is None else back_up(runtime, self._machine, backup, large)
         try:
-            return await wait_for(writing, timeout)
+            async with asyncio.timeout(timeout):
+                await self._row_check.run(timeout / 2)  # A snapshot may be copied as a backup, too.
+                self._check_own_state()
+                if backup is None:
+                    return await self._components.safeguards.snapshot()
+                return await back_up(runtime, self._machine, backup, self._components.machine.captures)
         except TimeoutError:
             raise RequestTimeout(timeout, False) from None
 
-    def _admin_handlers(self) -> dict[str, Callable[[], Awaitable[int]]]:
+    def _check_own_state(self) -> None:
+        self.frontend.reads.check_readable()
+        if not self._components.machine.gate.has_own_state:
+            raise with_code(Busy("this member stands by: ask one with the build in force"), "other_build")
+
+    def _admin_handlers(self) -> dict[str, Callable[[], Awaitable[Any]]]:
         """Return the handlers of the admin requests from the command line."""
         seconds = self._assembly.limits.request_timeout
         return {
             "snapshot": partial(self.snapshot, None, WRITE_SECONDS),
             "upgrade": partial(self.upgrade, seconds),
             "level": self._level,
+            "build": self._build_in_force,
             "unaccepted": lambda: self._components.builds.first_unaccepted(),
             "accept": lambda: self._components.builds.accept(seconds),
         }
+
+    async def _build_in_force(self) -> str:
+        return self._machine.extensions.tenure.build
 
     async def _level(self) -> int:
         """Return the feature level. Raises `WrongVersion` if it is not this release's."""

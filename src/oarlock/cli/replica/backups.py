@@ -1,0 +1,231 @@
+"""`oarlock replica backup` and `restore`, and the description of a backup."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+from collections.abc import Callable, Iterable
+from contextlib import redirect_stdout, suppress
+from functools import partial
+from itertools import count, takewhile
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+import click
+
+from oarlock.cli.flags import command
+from oarlock.cli.replica.cluster import DIRECTORY, FILE, timeout_option, with_cluster
+from oarlock.cli.runners import interruptible
+from oarlock.errors import OarlockError, StorageError, UsageError
+
+if TYPE_CHECKING:
+    from oarlock.library.remote.client import RemoteAccess
+    from oarlock.raft.types import Snapshot
+
+Write = Callable[["Snapshot", Iterable[bytes], str | None], None]
+"""Delivers a state, given its metadata, its data and its build. Every source ends in such a function."""
+
+_CONNECT_SECONDS = 30.0
+_EXISTING = click.Path(exists=True, file_okay=False, path_type=Path)
+
+
+@command("backup", short_help="Write the state of a cluster to a file.")
+@click.argument("data_dir", nargs=-1, type=_EXISTING, metavar="[DATA_DIR]")
+@click.argument("file", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
+@click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
+@click.option("--until", metavar="POINT", help="Write the state at this earlier index, marker or time.")
+@click.option("--machine", metavar="MODULE:CLASS", help="For --until: the member's class, if it is your own.")
+@timeout_option(3600)
+def _backup(
+    data_dir: tuple[Path, ...],
+    file: str,
+    config: Path | None,
+    until: str | None,
+    machine: str | None,
+    timeout: float,
+) -> None:
+    """Write the state of a cluster, or of the member in DATA_DIR, to FILE.
+
+    If the member is running, the backup includes every command acknowledged so far. If the member was stopped
+    cleanly, the backup includes every command that the member had applied. If FILE is -, the backup goes to
+    standard output.
+
+    To take back a mistake, find its index with `oarlock inspect DATA_DIR`, and give the index before it as
+    --until. This needs DATA_DIR, whose member may be running or not.
+    """
+    from oarlock.library.remote.settings import find_endpoints
+
+    if until is not None and not data_dir:
+        raise UsageError("--until reads a member's own files: run this on its host, and give its DATA_DIR")
+    if machine and until is None:
+        raise UsageError("--machine is only for --until")
+    if len(data_dir) + bool(config) > 1 or not (data_dir or config or os.environ.get("OARLOCK_CLUSTER")):
+        raise UsageError("give either one DATA_DIR or --config admin.toml, and the FILE to write")
+    is_piped = _is_standard_output(file)
+    write = _to_stream(sys.stdout.buffer) if is_piped else _to_file(file)
+    with interruptible(), redirect_stdout(sys.stderr if is_piped else sys.stdout):
+        if until is not None:
+            from oarlock.cli.replica.past import MemberPast
+
+            past = MemberPast(data_dir[0], machine)
+            past.back_up(write, index := past.index_of(until))
+        elif data_dir:
+            index = _copy_backup(data_dir[0], write, timeout)
+        else:
+            fetch = partial(_fetch_backup, write, timeout)
+            index = with_cluster(find_endpoints(config), min(timeout, _CONNECT_SECONDS), fetch)
+        click.echo(f"{'The backup' if is_piped else file} has the state up to index {index}.")
+
+
+def _is_standard_output(file: str) -> bool:
+    with suppress(OSError, ValueError):
+        return file == "-" or os.path.samestat(os.stat(file), os.fstat(sys.stdout.fileno()))
+    return False
+
+
+def _to_stream(stream: BinaryIO) -> Write:
+    from oarlock.library.backups import stream_backup
+    from oarlock.storage.snapshot_file import Label
+
+    def write(snapshot: Snapshot, chunks: Iterable[bytes], build: str | None) -> None:
+        stream_backup(stream.write, snapshot, chunks, Label(int(time.time()), build))
+
+    if stream.isatty():
+        raise UsageError("a terminal would garble the backup: redirect it, and run ssh or kubectl without -t")
+    return write
+
+
+def _to_file(file: str) -> Write:
+    from oarlock.library.backups import check_target, write_backup
+
+    if "://" in file:
+        raise UsageError("FILE cannot be a URL: give -, and pipe the backup into a program that uploads it")
+    check_target(Path(file))
+    return partial(write_backup, Path(file))
+
+
+async def _fetch_backup(write: Write, timeout: float, access: RemoteAccess) -> int:
+    import asyncio
+
+    from oarlock.decoders import msgpack_decoder
+    from oarlock.library.remote.messages import GetStatus, ReadBackup
+    from oarlock.raft.types import Snapshot
+
+    async def read(piece: int) -> bytes:
+        seconds = min(timeout, _CONNECT_SECONDS) if piece else timeout
+        return await access.ask(partial(ReadBackup, piece), seconds, repeat=True)
+
+    snapshot = msgpack_decoder(Snapshot).decode(await read(0))
+    pieces = (asyncio.run_coroutine_threadsafe(read(piece), access.loop()).result() for piece in count(1))
+    status = json.loads(await access.ask(GetStatus, timeout, repeat=True))
+    build = (status["machine"].get("build") or {}).get("in_force", "")
+    await asyncio.to_thread(write, snapshot, takewhile(bool, pieces), build)
+    for text in status["machine"]["warnings"]:
+        click.echo(f"Warning: {text}", err=True)
+    return snapshot.index
+
+
+def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
+    from oarlock.library.backups import read_backup
+    from oarlock.library.consistency.past import Past
+    from oarlock.library.consistency.replay import newest_snapshot
+    from oarlock.library.member.admin_requests import is_running, response_to, send_request
+
+    build = None
+    if is_running(data_dir):
+        send_request(data_dir, "snapshot", timeout)
+        with suppress(OarlockError):  # compat-peer: 0.7
+            build = response_to(data_dir, "build", timeout)
+        warn_of(data_dir, "omissions", timeout)
+    elif not Past(data_dir).is_all_in_snapshot():
+        raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
+    snapshot, chunks = read_backup(newest_snapshot(data_dir))
+    write(snapshot, chunks, build)
+    return snapshot.index
+
+
+@command("restore", short_help="Create a member's data directory from a backup.")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("data_dir", type=DIRECTORY, required=False)
+@click.option("--config", type=FILE, help="The member's file, with defaults for DATA_DIR and all options.")
+@click.option("--name", help="The name of this member.")
+@click.option("--initial-cluster", help="All members, as a=http://host:port,b=…")
+@click.option("--token", help="The cluster token that the program uses. [oarlock]")
+def _restore(
+    file: Path,
+    data_dir: Path | None,
+    config: Path | None,
+    name: str | None,
+    initial_cluster: str | None,
+    token: str | None,
+) -> None:
+    """Create DATA_DIR for one member of a new cluster, from the backup FILE."""
+    from oarlock.library.backups import read_backup
+    from oarlock.library.config_files import MemberFile, data_path, read_file
+    from oarlock.library.identity import initial_members
+    from oarlock.library.restore import restore
+    from oarlock.ready.revocations import check_hosts
+
+    if config is not None:
+        own = read_file(config, MemberFile)
+        data_dir, name = data_dir or data_path(own.data_dir, config.parent), name or own.name
+        if not initial_cluster:
+            check_hosts(config, own, read_backup(file)[0].configuration)
+        initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
+    if data_dir is None or name is None or initial_cluster is None:
+        raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
+    token = "oarlock" if token is None else token
+    with interruptible():
+        index = restore(file, data_dir, name=name, initial_cluster=initial_cluster, token=token)
+    if len(initial_members(initial_cluster, token)) > 1:
+        advice = "Restore the others, then start them all."
+    else:
+        advice = (
+            "Start this member, and let any others join it with empty directories. "
+            "Do not restore them: each would become a cluster of its own."
+        )
+    click.echo(f"{data_dir} has the state up to index {index}. {advice}")
+
+
+def warn_of(data_dir: Path, request: str, timeout: float) -> None:
+    """Ask the member a question, and print its objection, if any."""
+    from oarlock.library.member.admin_requests import send_request
+
+    try:
+        send_request(data_dir, request, timeout)
+    except OarlockError as error:
+        if error.code != "unsupported_request":  # The member runs an earlier release.
+            click.echo(f"Warning: {error}", err=True)
+
+
+def show_backup(file: Path, *, as_json: bool = False) -> bool:
+    """Verify and describe a backup of a `Replica`. Return False for any other kind of file."""
+    from oarlock.library.backups import BackupFile
+    from oarlock.runtime.status import hexadecimal, moment
+
+    try:
+        backup = BackupFile.at(file)
+    except StorageError:
+        return False
+    backup.verify()
+    size, index, label = backup.footer.stored.size, backup.snapshot.index, backup.footer.label
+    configuration = backup.snapshot.configuration
+    history, members = (
+        hexadecimal(configuration.history),
+        sorted(each.label for each in configuration.members),
+    )
+    date, build = (None, None) if label is None else (moment(label.date), label.build)
+    if as_json:
+        cluster = {"history": history, "members": members}
+        click.echo(json.dumps({"index": index, "totalSize": size, "date": date, "build": build, **cluster}))
+        return True
+    click.echo(f"{backup.name}: a snapshot, or a backup of a Replica, with {size} bytes up to index {index}")
+    click.echo(f"Date: {date or 'not recorded'}")
+    click.echo(f"Cluster: history {history or 'not recorded'}, with the members {', '.join(members)}")
+    click.echo(f"Build: {'not recorded' if build is None else build or 'none'}")
+    return True
+
+
+COMMANDS = (_backup, _restore)
