@@ -28,7 +28,8 @@ SendOnce = Callable[[float, float], Awaitable[bytes]]
 """Sends a command, and returns the encoded result.
 
 The arguments are the timeout of this attempt, and the seconds that are left for all attempts. An attempt may
-use those while the command or its result is in transit, because a retry would start the transfer over.
+use those while the command waits in a member's line, or while data is in transit, because a retry would start
+over.
 """
 
 
@@ -43,11 +44,6 @@ class Clock(Protocol):
 def attempt_seconds(timeout: float, left: float) -> float:
     """Return the timeout of one attempt, given that of the call and how much of it is left."""
     return min(left, max(ATTEMPT_SECONDS, timeout / 5))
-
-
-def patience_behind(attempt: float) -> float:
-    """Guess how long a call has left, from the timeout of an attempt. Too much would jam a member's line."""
-    return attempt if attempt < 0.95 * ATTEMPT_SECONDS else 2 * attempt
 
 
 def timeout_of(seconds: float, outcome_unknown: bool, *, in_transit: bool) -> RequestTimeout:

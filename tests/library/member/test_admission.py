@@ -10,15 +10,20 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.library import exactly_once
+from oarlock.library.member import admission
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.builds.workload import BuildsWorkload, Till
+from tests.library import test_replica
 from tests.library.member.builds import test_deployment
 from tests.library.member.builds.test_deployment import NewShop, Shop, Shops
-from tests.polling import PATIENCE
+from tests.library.member.test_first_version import First, first_versions
+from tests.library.test_replica import Team
+from tests.polling import PATIENCE, until
 from tests.sim.planting import quiet
 
-shops = test_deployment.shops
+shops, team = test_deployment.shops, test_replica.team
 
 
 class Streams(BuildsWorkload):
@@ -84,3 +89,42 @@ async def test_a_clients_commands_keep_their_order_while_its_member_is_replaced(
             await asyncio.wait([deploying], timeout=0.02)
         await asyncio.gather(deploying, *calls)
         assert [item for item, _ in await client.query(Shop.sold)] == [*range(len(calls))]
+
+
+@pytest.mark.slow
+async def test_a_clients_command_keeps_its_place_beyond_an_attempt_unless_it_is_cancelled(
+    shops: Shops, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await shops.start("a", Shop)
+    frontend = shops.running["a"]._access.frontend
+    async with oarlock.connect(Shop, [shops.serve["a"]], request_timeout=PATIENCE) as client:
+        await client.submit(Shop.sell, 0)
+        attempts = iter([PATIENCE, 0.01])
+        monkeypatch.setattr(exactly_once, "attempt_seconds", lambda *_: next(attempts, PATIENCE))
+        async with frontend.holding():
+            cancelled, *calls = (asyncio.create_task(client.submit(Shop.sell, each)) for each in (1, 2, 3))
+            await until(lambda: sum(waited > 0.1 for waited, _ in frontend.admission.waiting_calls()) == 3)
+            cancelled.cancel()
+            await until(lambda: frontend.admission.waiting == 2)
+        await asyncio.gather(*calls)
+        assert [item for item, _ in await client.query(Shop.sold)] == [0, 2, 3]
+
+
+class Extended(First, version=2):
+    @oarlock.command(since=2)
+    def novelty(self) -> None:
+        pass
+
+
+@pytest.mark.slow
+async def test_calls_for_a_pending_version_do_not_each_hold_up_their_line(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(admission, "_SWITCH_SECONDS", PATIENCE / 100)
+    await first_versions(team, dict.fromkeys("abc", First))
+    await team.stop()
+    await first_versions(team, dict.fromkeys("ab", Extended))
+    caller = team.members["a"].within(PATIENCE)
+    calls = [caller.submit(each) for each in [Extended.novelty] * 110 + [First.version]]
+    *refusals, version = await asyncio.gather(*calls, return_exceptions=True)
+    assert ({*map(type, refusals)}, version) == ({oarlock.WrongVersion}, 1)

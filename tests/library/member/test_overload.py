@@ -59,6 +59,21 @@ def test_a_burst_that_fits_into_its_timeout_is_applied_in_order(run, in_session)
     run(scenario)
 
 
+@pytest.mark.parametrize("in_session", [False, True])
+def test_cancelled_calls_leave_the_line_and_hold_up_no_later_one(run, in_session):
+    async def scenario(replica):
+        caller = await replica.session() if in_session else replica
+        calls = [asyncio.create_task(caller.submit(Kitchen.cook, dish)) for dish in range(450)]
+        await asyncio.sleep(1.5)
+        for each in calls:
+            each.cancel()
+        async with asyncio.timeout(0.5):
+            await caller.submit(Kitchen.cook, -1)
+        assert len(replica.machine.cooked) < 200
+
+    run(scenario)
+
+
 def test_one_slow_command_gets_no_quick_ones_refused(run):
     async def scenario(replica):
         await replica.submit(Kitchen.cook, 0, 2.0)

@@ -215,12 +215,13 @@ def test_responses_are_complete_however_the_stream_is_cut():
 DEADLINES = Deadlines(idle=2.5, sending=5.5, receiving=65.5)
 
 
-def test_a_response_may_take_long_while_it_is_arriving_but_heartbeats_extend_nothing():
+def test_a_response_may_take_long_while_it_is_arriving_but_heartbeats_extend_no_call():
     conversation, data = Conversation(0.0), frame(1, Result(bytes(1000)))
-    conversation.receive(frame(0, OWN), 2.0)
-    assert (conversation.gives_up_at(DEADLINES), conversation.is_busy(2.5)) == (2.5, False)
-    for second in range(2, 100):
-        conversation.receive(data[second - 2 : second - 1], second)
+    for second, limit in (0.0, 2.5), (2.0, 4.5), (4.0, 5.5):
+        conversation.receive(frame(0, OWN), second)
+        assert (conversation.gives_up_at(DEADLINES), conversation.is_busy(second)) == (limit, False)
+    for second in range(4, 100):
+        conversation.receive(data[second - 4 : second - 3], second)
         assert conversation.gives_up_at(DEADLINES) == min(second + 2.5, 65.5)
     assert conversation.is_busy(101.0)
     assert not conversation.is_busy(102.0)

@@ -46,9 +46,6 @@ _POLL_SECONDS = 0.02
 """How soon the lines notice the end of an obstacle that does not wake them."""
 _CLOSED = "this member is not ready for commands"
 _FULL = "earlier commands are still pending"
-_ATTEMPT_SHARE, _RETURN_SECONDS = 0.6, 1.0
-"""An attempt that has waited for this share of its timeout ends, rather than time out in the log. Its session
-repeats it at once, and its place is kept for so many seconds."""
 _number = attrgetter("number")
 
 
@@ -80,7 +77,6 @@ class Admission:
         self._poll: asyncio.TimerHandle | None = None
         commands = reads.machine.commands
         self._overload, self._renewals = Overload(reads.runtime), renewals_in(commands)
-        self._away: dict[tuple[object, int, int], Ticket] = {}
         self._renewing: set[int] = set()
         """The sessions for which this member has proposed a keepalive."""
         self._awaited_in_vain: object = None
@@ -115,11 +111,6 @@ class Admission:
             self._lines and self._machine.has_outcome(call.session, call.serial)
         ):
             ticket.caller, ticket.is_urgent = (ticket.caller, call.name), True
-        if earlier := self._away.get(_identity(ticket)) if self._away else None:
-            ticket.number, ticket.obstacle, ticket.errand = earlier.number, _FULL, catch_up
-            self._leave(earlier)
-            self._keep_alive(call.session)
-            return self._line_up(ticket)
         if catch_up is not None:
             ticket.obstacle, ticket.errand = "the member is behind", catch_up
         elif ticket.caller not in self._lines:
@@ -143,8 +134,7 @@ class Admission:
         line = self._lines.get(ticket.caller) or [ticket]
         if self._lines and line[0].obstacle == _FULL and self._runtime.leader_id:
             # The lines take turns, so the others delay this command by an unknown amount, perhaps not at all.
-            seconds = max(ticket.timeout, ticket.patience)
-            self._overload.check(len(line), seconds, seconds)
+            self._overload.check(len(line), ticket.timeout, ticket.timeout)
 
     def _try(self, ticket: Ticket, timeout: float) -> bool:
         """Send a command on its way, or note its obstacle and return False. Raises if it is refused."""
@@ -161,7 +151,7 @@ class Admission:
         if router is not None:
             call, entry, reply = router.depart(ticket, call, entry, route, self._line_up)
         if ticket.decode is None:
-            self._proposer.start(call, entry, timeout, reply)
+            self._proposer.start(call, entry, min(timeout, ticket.attempt), reply)
         else:
             self._proposer.start_local(entry, reply.finish, timeout)
         return True
@@ -276,12 +266,7 @@ class Admission:
         insort(self._lines.setdefault(ticket.caller, []), ticket, key=_number)
         self.waiting += 1
         self._waiting_bytes += len(ticket.data)
-        if ticket.patience > ticket.timeout + _POLL_SECONDS:
-            ticket.timer = self._loop.call_at(
-                ticket.deadline - (1 - _ATTEMPT_SHARE) * ticket.timeout, self._end_attempt, ticket
-            )
-        else:
-            ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
+        ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
         if self._reads.router is not None:
             self._reads.router.wake = self.wake
         self._start_errand(ticket)
@@ -299,9 +284,7 @@ class Admission:
             if each is not None:
                 each.cancel()
         ticket.timer = ticket.task = None
-        if ticket.is_away:
-            self._away.pop(_identity(ticket), None)
-        elif error is not None:
+        if error is not None:
             ticket.reply.finish(None, error)
 
     def _expire(self, ticket: Ticket) -> None:
@@ -310,20 +293,6 @@ class Admission:
         is_overloaded = obstacle == _FULL and self._runtime.pace.idle_seconds < ticket.timeout / 2
         why = (router and router.obstacle()) or ("" if obstacle in (_CLOSED, _FULL) else obstacle)
         self._leave(ticket, refusal() if is_overloaded else RequestTimeout(ticket.timeout, False, why))
-
-    def _end_attempt(self, ticket: Ticket) -> None:
-        if self._lines[ticket.caller][0].obstacle != _FULL or ticket.task or ticket.reply.is_abandoned():
-            ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
-        else:
-            ticket.is_away, self._away[_identity(ticket)] = True, ticket
-            ticket.timer = self._loop.call_later(_RETURN_SECONDS, self._give_up_places, ticket.caller)
-            ticket.reply.finish(None, RequestTimeout(ticket.timeout, False, _FULL))
-
-    def _give_up_places(self, caller: object) -> None:
-        """Keep no place for a caller that has not come back. Each one would hold up its later commands."""
-        for ticket in [each for each in self._lines[caller] if each.is_away]:
-            self._leave(ticket)
-        self.wake()
 
     def _start_errand(self, ticket: Ticket) -> None:
         async def run(errand: Callable[[], Awaitable[None]]) -> None:
@@ -362,7 +331,7 @@ class Admission:
         try:
             if not self._runtime.is_running:
                 raise Stopped("the replica is stopping")
-            if ticket.is_away or not (ticket.reply.is_abandoned() or self._try_again(ticket)):
+            if not (ticket.reply.is_abandoned() or self._try_again(ticket)):
                 return False
         except Exception as error:  # A validator can raise anything.
             self._leave(ticket, error)
@@ -373,11 +342,11 @@ class Admission:
     def _try_again(self, ticket: Ticket) -> bool:
         if ticket.task is not None:
             return False
-        now, rest = self._loop.time(), max(ticket.patience - ticket.timeout, 0.0)
+        left = ticket.deadline - self._loop.time()
         if self._overload.has_room() and not ticket.is_urgent:
-            self._overload.check(0, ticket.timeout + rest, ticket.deadline - now + rest)
+            self._overload.check(0, ticket.timeout, left)
         # Only commands with equal timeouts share a bundle.
-        if not self._try(ticket, max(round(ticket.deadline - now, 2), 0.001)):
+        if not self._try(ticket, max(round(left, 2), 0.001)):
             self._start_errand(ticket)
             return False
         self._overload.note_departure()
@@ -388,8 +357,3 @@ class Admission:
         for line in [each.copy() for each in self._lines.values() if each[0].obstacle == _CLOSED]:
             for ticket in line:
                 self._leave(ticket, error)
-
-
-def _identity(ticket: Ticket) -> tuple[object, int, int]:
-    """Return what the attempts of one call have in common."""
-    return ticket.caller, ticket.call.session, ticket.call.serial

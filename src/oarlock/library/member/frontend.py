@@ -161,5 +161,6 @@ class Frontend:
 
     async def send(self, call: Call, data: bytes, timeout: float, patience: float = 0.0) -> bytes:
         """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
-        self.admission.enter(Ticket(call, data, timeout, reply := AwaitedReply(), patience=patience))
+        reply = AwaitedReply()
+        self.admission.enter(Ticket(call, data, max(timeout, patience), reply, attempt=timeout))
         return cast(bytes, await reply.outcome())

@@ -298,7 +298,7 @@ class LocalAccess(MemberAccess):
         if not self._assembly.build:  # compat-api: 0.7
             return method
         override: Callable[..., Any] = getattr(type(question.machine), method.__name__)
-        return override if kind_of(override) == kind_of(method) else method
+        return override if override is method or kind_of(override) == kind_of(method) else method
 
     def applied_index(self) -> int:
         self.running()

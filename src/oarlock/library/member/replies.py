@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
@@ -43,8 +44,8 @@ class Ticket(msgspec.Struct, eq=False):
     """Whether code that is the same as this member's has validated the arguments."""
     decode: Decode | None = None
     """Is set if the caller takes its result as an object."""
-    patience: float = 0.0
-    """The timeout of the whole call, if this is one of its attempts in a session."""
+    attempt: float = math.inf
+    """For how many seconds of its timeout it may be in flight, before its session sends it again."""
     number: int = 0
     deadline: float = 0.0
     obstacle: str = ""
@@ -54,8 +55,6 @@ class Ticket(msgspec.Struct, eq=False):
     """Whether it passes its caller's other commands, and needs no room in the window."""
     is_stamped: bool = False
     is_probed: bool = False
-    is_away: bool = False
-    """Whether the attempt has ended, and the ticket only keeps the place for the next one."""
     task: asyncio.Task[None] | None = None
     timer: asyncio.TimerHandle | None = None
 

@@ -36,7 +36,6 @@ from oarlock.host.forks import keep_connection_from_children
 from oarlock.host.garbage import note_processed
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Access
-from oarlock.library.exactly_once import patience_behind
 from oarlock.library.long_polls import too_many_waits
 from oarlock.library.member.builds.router import Router
 from oarlock.library.member.frontend import Frontend
@@ -492,8 +491,8 @@ class Connection(asyncio.Protocol):
         if call.name == OPEN:
             return self.continue_in_task(pending, partial(self._open_session, call, request, timeout))
         ticket = Ticket(call, request.call, timeout, pending, self, forwards, self.has_same_code)
-        if call.serial:
-            ticket.patience = min(_TIMEOUT_MAX, request.patience or patience_behind(timeout))
+        if request.patience > timeout:  # A second attempt would lose its place in line.
+            ticket.timeout, ticket.attempt = min(request.patience, _TIMEOUT_MAX), timeout
         is_behind = self._machine.applied_index < request.after
         catch_up = partial(self._catch_up, request.after, timeout) if is_behind else None
         self._service.frontend.admission.enter(ticket, catch_up)

@@ -35,7 +35,7 @@ from oarlock.library.remote.messages import (
     Submit,
     Wait,
 )
-from oarlock.library.remote.protocol.caller import GRACE_SECONDS, TRUSTED_SECONDS, Caller
+from oarlock.library.remote.protocol.caller import TRUSTED_SECONDS, Caller
 from oarlock.library.remote.protocol.conversation import SILENCE_SECONDS, Conversation, Deadlines
 from oarlock.library.remote.protocol.failover import Superseded
 from oarlock.library.remote.protocol.seen import View
@@ -323,10 +323,10 @@ class Lane(Caller[BlockingChannel, Serials]):
         )
         if not is_ready or channel is None or session is None:
             return self.submit(command, timeout, deadline)
-        seconds, limit = attempt_seconds(timeout, deadline - now), deadline + GRACE_SECONDS
+        seconds = attempt_seconds(timeout, deadline - now)
         self.unfinished = numbered = session.number(command)
         request = Submit(numbered, seconds, view.index, deadline - now)
-        deadlines = Deadlines(now + seconds + GRACE_SECONDS, limit, limit + overtime)
+        deadlines = self._deadlines(now + seconds, deadline, overtime)
         response = channel.exchange_now(request, deadlines, self.request_bytes_max)
         if isinstance(response, Result):
             self.confirmed_at = sent_at

@@ -21,17 +21,8 @@ from oarlock.library.access import CLOSED, claiming
 from oarlock.library.changes import StateChange
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.failures import Failure, FindClass
-from oarlock.library.remote.messages import (
-    GetSchema,
-    NextChange,
-    Query,
-    Request,
-    Result,
-    Submit,
-    Wait,
-    decode_change,
-    decode_schema,
-)
+from oarlock.library.remote.line import Line
+from oarlock.library.remote.messages import NextChange, Request, decode_change
 from oarlock.library.remote.protocol.caller import SESSION_SECONDS, Caller
 from oarlock.library.remote.protocol.conversation import Deadlines
 from oarlock.library.remote.protocol.seen import Seen
@@ -77,10 +68,8 @@ class Link(Caller[Channel, Session[Any]]):
         self._closing: asyncio.Task[None] | None = None
         self._ready: asyncio.Future[Channel] = loop.create_future()
         """This future is done while a connection is usable, or once connecting has failed permanently."""
-        self._unsent: dict[asyncio.Future[None], int] = {}
-        """The serial numbers of the commands that wait for a connection, or behind one that does."""
-        self._fetching_schema: asyncio.Event | None = None
-        self._behind_schema = 0
+        self._line = Line(self._may_send_commands)
+        self._schema_turn = asyncio.Lock()
         self._staying = loop.create_task(self._stay_connected())
 
     @abstractmethod
@@ -148,29 +137,35 @@ class Link(Caller[Channel, Session[Any]]):
                 return channel
             self._disconnected(channel)
 
-    async def _exchange_guarded(
-        self, connection: Channel, request: Submit | Query | Wait, deadlines: Deadlines
-    ) -> object:
-        """Share one request for the member's schema, so that no call overtakes one that waits for it."""
-        if self._fetching_schema is not None or self._behind_schema:
-            self._behind_schema += 1
-            try:
-                await (self._fetching_schema.wait() if self._fetching_schema else asyncio.sleep(0))
-            finally:
-                self._behind_schema -= 1
-        elif connection.conversation.schema is None:
-            self._fetching_schema = fetched = asyncio.Event()
-            try:
-                response = await connection.exchange(
-                    GetSchema(request.timeout), deadlines, self.request_bytes_max
-                )
-            finally:
-                self._fetching_schema = None
-                fetched.set()
-            if not isinstance(response, Result):
-                return response
-            connection.conversation.schema = self.seen.guard.shared(decode_schema(response.value))
-        return await super()._exchange_guarded(connection, request, deadlines)
+    async def _schema_of(self, connection: Channel, timeout: float, deadlines: Deadlines) -> object:
+        async with self._schema_turn:  # No call may overtake one that waits for the schema.
+            return await super()._schema_of(connection, timeout, deadlines)
+
+    # ---- Commands
+
+    def send(
+        self, command: bytes, timeout: float, patience: float = 0.0, overtime: float = 0.0
+    ) -> Awaitable[bytes]:
+        send = self._send_now if self._line.is_clear() else self._send_in_turn
+        return send(command, timeout, patience, overtime)
+
+    def _send_now(self, command: bytes, timeout: float, patience: float, overtime: float) -> Awaitable[bytes]:
+        return super().send(command, timeout, patience, overtime)
+
+    def _may_send_commands(self) -> bool:
+        """Whether there is a connection, or an error for all requests."""
+        return self._ready.done() if self.channel is None else not self.channel.is_closed
+
+    async def _send_in_turn(self, command: bytes, timeout: float, patience: float, overtime: float) -> bytes:
+        """Send a command once that is possible, after all that have lower serial numbers."""
+        began = self.time()
+        try:
+            async with asyncio.timeout(timeout):
+                await self._line.wait(decode_call(command).serial)
+        except TimeoutError:
+            raise RequestTimeout(timeout, False, self.obstacle()) from None
+        waited = self.time() - began
+        return await self._send_now(command, max(timeout - waited, 0.001), patience - waited, overtime)
 
     # ---- Sessions
 
@@ -234,36 +229,10 @@ class Link(Caller[Channel, Session[Any]]):
         """Return the IDs of the sessions that end with the link."""
         return [] if self.session is None else [self.session.id]
 
-    async def _send_in_turn(self, command: bytes, timeout: float, patience: float, overtime: float) -> bytes:
-        """Send a command on the next connection, after all that have lower serial numbers."""
-        began, turn = self.time(), self.loop.create_future()
-        self._unsent[turn] = decode_call(command).serial
-        if self.channel is not None and self.channel.is_closed:
-            self._disconnected(self.channel)
-        ready = self._ready
-
-        def release(_: object) -> None:
-            for each in [] if turn.done() else sorted(self._unsent, key=self._unsent.__getitem__):
-                if not each.done():
-                    each.set_result(None)
-
-        ready.add_done_callback(release)
-        try:
-            async with asyncio.timeout(timeout):
-                await turn
-        except TimeoutError:
-            raise RequestTimeout(timeout, False, self.obstacle()) from None
-        finally:
-            ready.remove_done_callback(release)
-            del self._unsent[turn]
-        waited = self.time() - began
-        return await self.send_in_session(command, max(timeout - waited, 0.001), patience - waited, overtime)
-
     def _use_session(self, id_: int, timeout: float) -> Session[Any]:
         def send(command: bytes, seconds: float, patience: float) -> Awaitable[bytes]:
             claim = claiming.get()
-            attempt = self.send_in_session if self.is_connected and not self._unsent else self._send_in_turn
-            return attempt(command, seconds, patience, 0.0 if claim is None else claim.seconds)
+            return self.send_in_session(command, seconds, patience, 0.0 if claim is None else claim.seconds)
 
         return Session[Any](None, send, id_, 1, timeout=SESSION_SECONDS, patience=timeout, alive={})
 
@@ -315,6 +284,7 @@ class Link(Caller[Channel, Session[Any]]):
         self._resume()
         self.channel, self.was_connected = channel, True
         self._ready.set_result(channel)
+        self._line.wake()
 
     def _disconnected(self, channel: Channel) -> None:
         channel.abort()
@@ -326,6 +296,7 @@ class Link(Caller[Channel, Session[Any]]):
         self._resume()
         self._ready.set_exception(error)
         self._ready.exception()  # so that asyncio does not complain if nobody waits
+        self._line.wake()
 
     def _resume(self) -> None:
         """Let requests wait for the next connection."""

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from itertools import count
 
 from oarlock.errors import Busy, RequestTimeout, Stopped
-from oarlock.library.member.builds.line import Line
 from oarlock.library.member.builds.roster import Roster
 from oarlock.library.member.builds.tunnel import Tunnels
 from oarlock.library.remote.channel import Channel
@@ -46,7 +45,6 @@ class PeerLink(Link):
         super().__init__(any_imported, seen)
         self._roster, self._tunnels, self._obstacle = roster, tunnels, obstacle
         self._server = NOBODY
-        self._line = Line()
         self._commands, self._best_at = 0, self.time()
         self._has_refused = False
         """Whether the server has refused a command since the last update, so that its report is outdated."""
@@ -79,7 +77,6 @@ class PeerLink(Link):
                 await asyncio.sleep(_RETRY_SECONDS)
         finally:
             self._reject(Stopped("the replica is stopping"))
-            self._line.wake()
 
     async def _use_server(self) -> None:
         channel = Channel(frame(0, Connect(OLDEST_VERSION, VERSION)), self._on_notice)
@@ -94,7 +91,6 @@ class PeerLink(Link):
     def _on_notice(self, channel: Channel, notice: object) -> None:
         if isinstance(notice, Heartbeat) and self.channel is not channel:
             self._accept(channel)
-            self._line.wake()
 
     def _may_send_commands(self) -> bool:
         if self._staying.done():
@@ -108,26 +104,25 @@ class PeerLink(Link):
         self, command: bytes, timeout: float, patience: float = 0.0, overtime: float = 0.0
     ) -> bytes:
         """Send a command once a member can execute it, and again whenever a switch has made it void."""
-        call, deadline = decode_call(command), self.time() + timeout
+        needs_build, deadline = runs_application(decode_call(command).name), self.time() + timeout
+        send = super().send if needs_build else self._send_now
         while (left := deadline - self.time()) > 0:
-            if runs_application(call.name):
-                try:
-                    await self._line.until(self._may_send_commands, call.serial, deadline)
-                except TimeoutError:
-                    break
-                left = max(deadline - self.time(), 0.001)
-            self._commands += 1
             try:
-                return await super().send(command, left, patience - (timeout - left), overtime)
+                return await send(command, left, patience - (timeout - left), overtime)
             except Busy as error:
                 if error.code != "other_build":
                     raise
-            finally:
-                self._commands -= 1
             self._has_refused = True
-            if not runs_application(call.name):
+            if not needs_build:
                 await asyncio.sleep(_RETRY_SECONDS)
         raise RequestTimeout(timeout, False, self.obstacle())
+
+    async def _send_now(self, command: bytes, timeout: float, patience: float, overtime: float) -> bytes:
+        self._commands += 1
+        try:
+            return await super()._send_now(command, timeout, patience, overtime)
+        finally:
+            self._commands -= 1
 
     def abort(self) -> None:
         """End the link without waiting. Its session expires."""

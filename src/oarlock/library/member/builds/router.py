@@ -234,7 +234,8 @@ class Router:
                 while call.name in MANAGEMENT:
                     with suppress(OutcomeUnknown):  # A repetition does no harm: an unused session expires.
                         return decode(await link.send(data, max(deadline - self._clock(), 0.0)))
-                return decode(await link.send(data, max(deadline - self._clock(), 0.0), ticket.patience))
+                left = max(deadline - self._clock(), 0.0)
+                return decode(await link.send(data, min(left, ticket.attempt), left))
         except RequestTimeout as error:
             raise self.explained(error, ticket) from None
 
@@ -257,10 +258,7 @@ class Router:
             is_brief: Whether `here` ends by itself once this member stands by, and needs no interruption.
         """
         left, deadline = timeout, self._clock() + timeout
-        if self._awaits_first_upgrades():
-            await self.wait_for_first_build(deadline)
-            left = deadline - self._clock()
-        elif is_brief and self.is_local:
+        if is_brief and self._was_local and self._link is None:  # The check after the read decides.
             try:
                 result = await here(timeout)
                 if self.is_local:
@@ -268,6 +266,9 @@ class Router:
             except Exception as error:
                 if self.is_local and not (isinstance(error, Busy) and error.code == "other_build"):
                     raise
+            left = deadline - self._clock()
+        if self._awaits_first_upgrades():
+            await self.wait_for_first_build(deadline)
             left = deadline - self._clock()
         while left > 0:
             is_local, interrupt = self.is_local, asyncio.timeout(None)

@@ -27,6 +27,7 @@ from oarlock.library.remote.messages import (
 from oarlock.library.remote.protocol.conversation import Conversation, Deadlines
 from oarlock.library.remote.protocol.seen import Seen, View
 from oarlock.machine import Refused, encode_open
+from oarlock.machine.evolution.compatibility import ClassSchema
 from oarlock.wire.framing import FRAME_BYTES_MAX
 
 SESSION_SECONDS = 60.0
@@ -150,7 +151,7 @@ class Caller(ABC, Generic[C, S]):
             request: Creates the request, given its timeout in seconds.
             repeat: Whether the request is idempotent, and so is retried on the next connection.
             deadline: When the timeout expires, if it has begun earlier.
-            patience: A longer timeout, which applies while data is in transit.
+            patience: A longer timeout, which applies while the member is alive, or data is in transit.
             overtime: For how long after that the response may keep arriving.
 
         Raises:
@@ -158,7 +159,7 @@ class Caller(ABC, Generic[C, S]):
         """
         began = self.time()
         deadline = began + timeout if deadline is None else deadline
-        limit = max(deadline, began + patience) + GRACE_SECONDS
+        limit = max(deadline, began + patience)
         while True:
             view = self.seen.view
             connection = await self.connected(timeout, max(deadline - self.time(), 0.0))
@@ -169,11 +170,17 @@ class Caller(ABC, Generic[C, S]):
             if view.rollback is not None:
                 raise view.rollback.exception()
             sent_at = self.elapsed() if type(message) is Query else 0.0
-            deadlines = Deadlines(now + left + GRACE_SECONDS, limit, limit + overtime)
+            deadlines = self._deadlines(now + left, limit, overtime)
             response = await self._exchange(connection, message, deadlines)
             if isinstance(response, Result):
                 return self._on_result(connection, message, response, view, sent_at)
             self._on_mishap(connection, message, response, view, timeout, repeat=repeat)
+
+    def _deadlines(self, attempt_ends: float, call_ends: float, overtime: float) -> Deadlines:
+        """Return when to stop waiting. Only a client with another member to turn to gives up early."""
+        limit = max(attempt_ends, call_ends) + GRACE_SECONDS
+        idle = attempt_ends + GRACE_SECONDS if self.has_other_members else limit
+        return Deadlines(idle, limit, limit + overtime)
 
     def _on_result(
         self, connection: C, request: Request, result: Result, view: View, sent_at: float
@@ -234,19 +241,23 @@ class Caller(ABC, Generic[C, S]):
         self, connection: C, request: Submit | Query | Wait, deadlines: Deadlines
     ) -> object:
         """Exchange a call with a member that has another class. Raises what `translate_call` raises."""
-        conversation, guard = connection.conversation, self.seen.guard
-        if conversation.schema is None:
-            response = await connection.exchange(
-                GetSchema(request.timeout), deadlines, self.request_bytes_max
-            )
-            if not isinstance(response, Result):
-                return response
-            conversation.schema = guard.shared(decode_schema(response.value))
-        schema = conversation.schema
+        guard, schema = self.seen.guard, await self._schema_of(connection, request.timeout, deadlines)
+        if not isinstance(schema, ClassSchema):
+            return schema
         call = guard.translate_call(request.call, schema, writes=isinstance(request, Submit))
         if isinstance(request, Wait):
             request = replace(request, known=guard.translate_digest(request.call, request.known, schema))
         return await connection.exchange(replace(request, call=call), deadlines, self.request_bytes_max)
+
+    async def _schema_of(self, connection: C, timeout: float, deadlines: Deadlines) -> object:
+        """Return the schema of the member's class, or else what the request for it has returned."""
+        conversation = connection.conversation
+        if conversation.schema is None:
+            response = await connection.exchange(GetSchema(timeout), deadlines, self.request_bytes_max)
+            if not isinstance(response, Result):
+                return response
+            conversation.schema = self.seen.guard.shared(decode_schema(response.value))
+        return conversation.schema
 
     # ---- Commands
 
@@ -255,7 +266,7 @@ class Caller(ABC, Generic[C, S]):
     ) -> Awaitable[bytes]:
         """Send a command once, and return the encoded result. For the arguments, see `ask`."""
         return self.ask(
-            lambda left: Submit(command, left, self.seen.index, max(patience, 0.0)),
+            lambda left: Submit(command, left, self.seen.index, max(patience - (timeout - left), 0.0)),
             timeout,
             patience=patience,
             overtime=overtime,

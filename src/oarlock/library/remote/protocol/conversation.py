@@ -28,9 +28,9 @@ class Deadlines(msgspec.Struct, frozen=True, gc=False):
     """When a driver stops waiting for a response."""
 
     idle: float
-    """Applies unless data is in transit."""
+    """Applies if the member is silent, and no data is in transit."""
     sending: float
-    """Applies while the member may still be receiving requests."""
+    """Applies while the request may still be on its way, or in the line of a member that sends heartbeats."""
     receiving: float
     """Applies while a response is arriving."""
 
@@ -105,7 +105,8 @@ class Conversation:
 
         A client cannot see how much of a request has arrived, so large requests get all the time there is.
         """
-        sending = deadlines.sending if self._pending_bytes >= LARGE_BYTES else deadlines.idle
+        is_large = self._pending_bytes >= LARGE_BYTES
+        sending = deadlines.sending if is_large else min(deadlines.sending, self.silent_at())
         return max(deadlines.idle, sending, min(deadlines.receiving, self._transfer_at + SILENCE_SECONDS))
 
     def is_busy(self, now: float) -> bool:
