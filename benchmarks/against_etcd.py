@@ -27,7 +27,7 @@ from harness import peers
 from harness.debian import run
 from harness.generator import Requests
 from harness.loads import LOADS, WARM_UP, Load
-from harness.report import machine, print_table, ratio_of_rounds, rounded, warn_if_unoptimized
+from harness.report import machine, print_table, ratio_of_rounds, rounded, run_benchmark, warn_if_unoptimized
 from harness.systems import System, Target, checkout, etcd_program, executable, in_checkout, in_turn, running
 
 from oarlock.errors import OarlockError
@@ -196,9 +196,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    try:
-        sys.exit(main())
-    except (OarlockError, OSError) as error:
-        sys.exit(f"benchmark: {error}")
-    except KeyboardInterrupt:
-        sys.exit(130)
+    run_benchmark(main)

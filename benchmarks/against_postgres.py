@@ -29,7 +29,7 @@ from uuid import UUID
 
 import asyncpg
 from harness import shop
-from harness.report import machine, print_table, ratio_of_rounds, rounded, warn_if_unoptimized
+from harness.report import machine, print_table, ratio_of_rounds, rounded, run_benchmark, warn_if_unoptimized
 from harness.shop_runs import (
     LONG_LOADS,
     SHORT_LOADS,
@@ -164,9 +164,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except (OarlockError, OSError) as error:
-        sys.exit(f"benchmark: {error!r}")
-    except KeyboardInterrupt:
-        sys.exit(130)
+    run_benchmark(main)

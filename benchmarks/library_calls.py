@@ -31,7 +31,7 @@ from typing import NamedTuple
 from harness import peers
 from harness.long_runs import run_through_snapshot
 from harness.meters import cpu_seconds
-from harness.report import machine, print_table, ratio_of_rounds, rounded, warn_if_unoptimized
+from harness.report import machine, print_table, ratio_of_rounds, rounded, run_benchmark, warn_if_unoptimized
 from harness.systems import checkout, executable, in_checkout, in_turn
 
 from oarlock.errors import OarlockError
@@ -213,9 +213,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except (OarlockError, OSError) as error:
-        sys.exit(f"benchmark: {error}")
-    except KeyboardInterrupt:
-        sys.exit(130)
+    run_benchmark(main)

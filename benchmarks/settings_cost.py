@@ -20,11 +20,9 @@ from pathlib import Path
 from statistics import mean, median
 
 from harness import shop
-from harness.report import machine, print_table, ratio_of_rounds, rounded, warn_if_unoptimized
+from harness.report import machine, print_table, ratio_of_rounds, rounded, run_benchmark, warn_if_unoptimized
 from harness.shop_runs import Result, adopt_shared_members, measure, start_oarlock
 from harness.systems import in_turn
-
-from oarlock.errors import OarlockError
 
 SETTINGS = {
     "plain": {},
@@ -87,9 +85,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except (OarlockError, OSError) as error:
-        sys.exit(f"benchmark: {error!r}")
-    except KeyboardInterrupt:
-        sys.exit(130)
+    run_benchmark(main)

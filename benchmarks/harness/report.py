@@ -6,11 +6,23 @@ import os
 import platform
 import sys
 import sysconfig
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from statistics import median
 
+from oarlock.errors import OarlockError
+
 MISSING = "n/a"
+
+
+def run_benchmark(main: Callable[[], int | None]) -> None:
+    """Exit with a benchmark's status, and report an expected error without a traceback."""
+    try:
+        sys.exit(main())
+    except (OarlockError, OSError) as error:
+        sys.exit(f"benchmark: {str(error) or type(error).__name__}")
+    except KeyboardInterrupt:
+        sys.exit(130)
 
 
 def rounded(value: float | None, unit: str = "") -> str:
