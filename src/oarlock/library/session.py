@@ -20,6 +20,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, over
 import msgspec
 
 from oarlock.errors import (
+    Busy,
     RequestError,
     RequestTimeout,
     SessionExpired,
@@ -121,6 +122,8 @@ class Session(Generic[M]):
         """The serial numbers of the commands in flight, oldest first."""
         self._capacity = asyncio.Semaphore(OUTSTANDING_MAX - 1 - _RESERVED)
         self._reserve = asyncio.Semaphore(_RESERVED)
+        self._refusal: tuple[str, float, str] | None = None
+        """The name and the timeout of the latest command that an overloaded member refused, and why."""
         self._used = True
         """Whether a command was sent since `_keep_alive` last checked."""
         self._ended: str | None = None
@@ -199,7 +202,7 @@ class Session(Generic[M]):
         Raises:
             Refused: The command was not executed. The command can be retried with a new serial number.
         """
-        decoded = decode_call(call)
+        decoded, refusal = decode_call(call), self._refusal
         capacity = self._reserve if decoded.name == _RENEW and self._capacity.locked() else self._capacity
         try:
             async with asyncio.timeout_at(deadline) if capacity.locked() else _NO_TIMEOUT:
@@ -218,13 +221,27 @@ class Session(Generic[M]):
             return self._send(encode_decoded(numbered), seconds, patience)
 
         try:
+            if self._refusal is not refusal:
+                self._check_not_refused(decoded.name, request_timeout)
             return await Attempts(request_timeout, deadline).run(send, self._clock)
         except SessionExpired as error:
             self._ended = str(error)
             raise
+        except Busy as error:
+            if error._is_final:
+                self._refusal = decoded.name, request_timeout, str(error)
+            raise
         finally:
             del self._outstanding[serial]
             capacity.release()
+
+    def _check_not_refused(self, name: str, timeout: float) -> None:
+        """Raise `Busy` for a call that has waited behind a similar one, which was refused.
+
+        Thousands of calls may wait here. Their refusals by the member would delay the renewals of locks.
+        """
+        if self._refusal is not None and self._refusal[:2] == (name, timeout):
+            raise Busy(self._refusal[2])
 
     async def close(self) -> None:
         """Close the session. Idempotent. If there is no leader, the session is left to expire."""

@@ -96,7 +96,7 @@ async def test_a_clients_command_keeps_its_place_beyond_an_attempt_unless_it_is_
     shops: Shops, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await shops.start("a", Shop)
-    frontend = shops.running["a"]._access.frontend
+    frontend = shops["a"]._access.frontend
     async with oarlock.connect(Shop, [shops.serve["a"]], request_timeout=PATIENCE) as client:
         await client.submit(Shop.sell, 0)
         attempts = iter([PATIENCE, 0.01])

@@ -142,3 +142,31 @@ def test_a_member_that_never_keeps_up_slows_only_an_overloaded_one_and_by_at_mos
         await asyncio.gather(*calls, return_exceptions=True)
 
     run(scenario)
+
+
+def test_a_member_does_not_wait_for_one_that_lags_no_more_than_itself(run):
+    async def scenario(replica):
+        overload = replica._access.frontend.admission._overload
+        await asyncio.gather(*(replica.submit(Kitchen.cook, 0) for _ in range(600)), return_exceptions=True)
+        overload.report_lag(0.4)
+        for lag, has_room in (0.4, True), (0.8, False):
+            overload._yield(2, Lagging(lag))
+            assert overload.has_room() is has_room
+
+    run(scenario)
+
+
+def test_a_session_does_not_send_the_calls_that_have_waited_behind_refused_ones(run):
+    async def scenario(replica):
+        session, sent = await replica.session(), []
+        send = session._send
+        session._send = lambda *attempt: sent.append(attempt) or send(*attempt)
+        calls = (session.submit(Kitchen.cook, dish, 10 * COST) for dish in range(1500))
+        assert {*map(type, await asyncio.gather(*calls, return_exceptions=True))} == {
+            type(None),
+            oarlock.Busy,
+        }
+        assert len(sent) < 1100
+        await session.submit(Kitchen.cook, 0)
+
+    run(scenario)

@@ -49,13 +49,14 @@ class Overload:
         self._intervals: deque[float] = deque(maxlen=3)
         """The seconds from one command to the next, in each of the latest measurements."""
         self._began: float | None = None
-        self._count = 0
+        self._count, self._lag = 0, 0.0
         self._refused_at, self._refused_timeout = -math.inf, 0.0
 
     def has_room(self) -> bool:
         return self._runtime.has_room() and not (self._intervals and self._clock() < self._yields_until)
 
     def report_lag(self, seconds: float) -> None:
+        self._lag = seconds
         if (
             seconds > _LAG_SECONDS
             and self._runtime.pending
@@ -66,8 +67,9 @@ class Overload:
 
     def _yield(self, sender: NodeId, lag: Lagging) -> None:
         """Wait for another member, but for at most half of the time, because it may never keep up."""
-        if self._may_yield_at <= (now := self._clock()) < self._refused_at + _STANDING_SECONDS:
-            seconds = min(_YIELD_SECONDS_MAX, lag.seconds)
+        # Under overload all members lag somewhat. If each waited for the others, none would have work.
+        now, seconds = self._clock(), min(_YIELD_SECONDS_MAX, lag.seconds - self._lag)
+        if seconds > 0 and self._may_yield_at <= now < self._refused_at + _STANDING_SECONDS:
             self._yields_until, self._may_yield_at = now + seconds, now + 2 * seconds
 
     def note_departure(self) -> None:
