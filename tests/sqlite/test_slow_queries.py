@@ -9,14 +9,17 @@ from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 import oarlock
 from oarlock.library.member import slow_queries
+from oarlock.library.remote.messages import Query, Result
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.ports import TakesLong
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite import space
+from tests.library.remote.raw import RawClient
 from tests.polling import PATIENCE, until
 from tests.sqlite.members import Bank, IndexedBank, Member
 from tests.sqlite.test_replicas import Cluster
@@ -44,6 +47,10 @@ class Reports(Bank):
         else:
             assert may_finish.wait(PATIENCE)
         return first, self.last_id()
+
+    @oarlock.query
+    def has_thread(self) -> bool:
+        return threading.current_thread().name == "oarlock-query"
 
 
 def running() -> int:
@@ -129,6 +136,22 @@ async def test_a_forwarded_one_holds_up_no_write_and_can_be_cancelled(cluster: C
     assert await new.submit(Bank.transfer, "ann", "bob", 1) == 3
     endless.cancel()
     await until(lambda: not running())
+
+
+@pytest.mark.parametrize("options", [{}, {"build": "one"}])
+async def test_one_that_may_have_blocked_another_member_begins_in_a_thread_and_is_not_refused(
+    cluster: Cluster, options: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(slow_queries, "PENDING_MAX", 6)
+    replica = await cluster.start(Reports, serve=cluster.urls["clients"], **options)
+    await replica.wait_for_leader()
+    call = msgspec.msgpack.encode(("has_thread", ()))
+    async with AsyncExitStack() as cleanups:
+        client = await RawClient.open(cluster.urls["clients"], cleanups)
+        for may_block in (True, False):
+            results = await client.ask(*[Query(call, 0.0, PATIENCE, may_block=may_block)] * 10)
+            assert {*map(type, results)} == {Result}
+            assert msgspec.msgpack.decode(results[0].value) is may_block
 
 
 async def test_their_number_is_bounded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -23,12 +23,13 @@ class ApplyPace:
     """The pace at which one member applies entries.
 
     Attributes:
+        clock: Measures work on the event loop, whose own clock may stand still during a callback.
         window: How many of this member's commands should be pending at most.
         on_slice: Called after each slice, with the seconds that the other committed entries will take.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock = clock
+        self.clock = clock
         self.window: float = _WINDOW_UNTRIED
         self._applied_at = self._widened_at = clock()
         self.on_slice: Callable[[float], None] = lambda seconds: None
@@ -40,11 +41,11 @@ class ApplyPace:
 
     @property
     def idle_seconds(self) -> float:
-        return self._clock() - self._applied_at
+        return self.clock() - self._applied_at
 
     def slice_size(self) -> int:
         """Return how many entries to apply next."""
-        tried = self._largest * self._weight(self._clock())
+        tried = self._largest * self._weight(self.clock())
         return int(min(SLICE_SECONDS / self._cost, _SLICE_UNTRIED + 2 * tried)) or 1
 
     def _weight(self, now: float) -> float:
@@ -52,7 +53,7 @@ class ApplyPace:
         return float(0.5 ** max(now - self._applied_at, 0.0))
 
     def applied(self, count: int, seconds: float, lag: int) -> None:
-        now, cost = self._clock(), min(seconds / count, _WINDOW_SECONDS)
+        now, cost = self.clock(), min(seconds / count, _WINDOW_SECONDS)
         self._cost = max(cost, 0.2 * cost + 0.8 * self._cost, _COST_MIN)
         self._largest = max(count, self._largest * (weight := self._weight(now)))
         if self._stretch > 1:
@@ -64,7 +65,7 @@ class ApplyPace:
 
     def widen(self) -> None:
         """Note that the window is full, although there is nothing to apply."""
-        now = self._clock()
+        now = self.clock()
         idle = min(now - max(self._applied_at, self._widened_at), SLICE_SECONDS)
         self._stretch, self._widened_at = min(self._stretch + idle / _WINDOW_SECONDS, _STRETCH_MAX), now
         self._resize()

@@ -212,6 +212,16 @@ def test_responses_are_complete_however_the_stream_is_cut():
         Conversation(0.0).receive(b"HTTP/1.1 400 Bad Request\r\n", 0.0)
 
 
+def test_a_query_is_repeated_with_a_warning_if_its_member_fell_silent():
+    def falls_silent(caller):
+        caller.now = caller.conversation.silent_at()
+        return CLOSES
+
+    caller = Scripted(CLOSES, falls_silent, CLOSES, Result(b"a"))
+    assert caller.read() == b"a"
+    assert [each.may_block for each in caller.requests] == [False, False, True, True]
+
+
 DEADLINES = Deadlines(idle=2.5, sending=5.5, receiving=65.5)
 
 

@@ -23,7 +23,7 @@ from oarlock.library.connections import disconnected_peers, secret_mismatch
 from oarlock.library.consistency.code_rules import obstacle_of
 from oarlock.library.member.builds.router import Router
 from oarlock.library.member.slow_queries import SlowQueries
-from oarlock.library.methods import Methods
+from oarlock.library.methods import Methods, PreparedQuery
 from oarlock.library.remote.messages import ROLLED_BACK
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.machine.backends.base import QueryInterrupted
@@ -58,7 +58,7 @@ class Reads:
         self.methods = Methods(machine)
         self._trusted = trusted
         self._loop = asyncio.get_running_loop()
-        self._slow = SlowQueries(machine, runtime._clock, self.check_readable)
+        self._slow = SlowQueries(machine, runtime.pace.clock, self.check_readable)
         self._valid_until: float | None = math.inf
         """When the latest result expires; None for that of a slow query, which commands have overtaken."""
         self._suspended = suspended()
@@ -228,6 +228,12 @@ class Reads:
         if self.machine.backend.has_transactions:
             query = partial(self._slow.attempt, query)
         return self.machine.read(query, clock)
+
+    def off_the_loop(self, query: PreparedQuery) -> PreparedQuery:
+        """Return a query that runs in a thread from its start, if it reads a database."""
+        if query.prefix or not self.machine.backend.has_transactions:
+            return query
+        return query._replace(run=partial(self._slow.skip_attempt, query.run))
 
     def peek(self, query: Callable[[], T], *, briefly: bool = False) -> T:
         """Run a query at once. Raises `Busy` if the state lacks what this member's callers may have seen."""

@@ -409,8 +409,12 @@ class Connection(asyncio.Protocol):
 
     def fail(self, pending: _Pending, error: BaseException) -> None:
         """Answer a request that has no task with an exception, unless it was cancelled."""
-        if self._pending.get(pending.number) is pending:
-            self._spawn(pending, self._send_failure(pending, _failure_of(error), error))
+        if self._pending.get(pending.number) is not pending:
+            return
+        if type(error) is Busy and self._writable.is_set():  # Under overload, most requests end here.
+            self._send_failure_now(pending, _failure_of(error), error)
+            return self._release(pending)
+        self._spawn(pending, self._send_failure(pending, _failure_of(error), error))
 
     def continue_in_task(self, pending: _Pending, work: Callable[[], Awaitable[bytes | Result]]) -> None:
         """Answer a request that has no task with the outcome of a coroutine, unless it was cancelled."""
@@ -438,6 +442,9 @@ class Connection(asyncio.Protocol):
 
     async def _send_failure(self, pending: _Pending, failure: Failure, error: BaseException) -> None:
         await self._drain()
+        self._send_failure_now(pending, failure, error)
+
+    def _send_failure_now(self, pending: _Pending, failure: Failure, error: BaseException) -> None:
         if self._should_respond is None or self._should_respond(error):
             failure = replace(failure, index=self._reads.index)
             self._send(pending, self._failure_frame(pending.number, failure))
@@ -529,7 +536,7 @@ class Connection(asyncio.Protocol):
         is_current = self._machine.applied_index >= request.after
         max_staleness = request.max_staleness if request.max_staleness > 0 and is_current else 0.0
         return _Read(
-            query,
+            self._reads.off_the_loop(query) if request.may_block else query,
             timeout,
             max_staleness,
             request.max_staleness != 0,
@@ -545,7 +552,8 @@ class Connection(asyncio.Protocol):
         async def elsewhere(left: float) -> Result:
             await self._catch_up(request.after, left)
             await self._drain()
-            return Result(await router.forward_query(request.call, request.max_staleness, left), router.index)
+            value = await router.forward_query(request.call, request.max_staleness, left, request.may_block)
+            return Result(value, router.index)
 
         return await router.read(here, elsewhere, timeout)
 

@@ -66,6 +66,13 @@ class SlowQueries:
         self._looks = 0
         return self._machine.backend.interruptibly(query, self._is_late)
 
+    def skip_attempt(self, query: Callable[..., T], **options: object) -> T:
+        """Interrupt a query before it begins on the event loop, and run it anywhere else."""
+        # A failover can bring many quick queries under suspicion, and those must not get `Busy`.
+        if asyncio._get_running_loop() is self._loop and self._pending < PENDING_MAX / 2:
+            raise QueryInterrupted
+        return query(**options)
+
     def _is_late(self) -> bool:
         self._looks += 1
         if self._looks == 1:  # Most queries end before the second look.

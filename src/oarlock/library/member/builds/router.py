@@ -309,8 +309,12 @@ class Router:
             build = self._roster.gate.latest.build
             raise WrongVersion(f"{describe(build)} is in force, and has no query {name}") from None
 
-    async def forward_query(self, call: bytes, max_staleness: float, timeout: float) -> bytes:
-        return await self._ask_about(call, lambda left: Query(call, max_staleness, left, self.index), timeout)
+    async def forward_query(
+        self, call: bytes, max_staleness: float, timeout: float, may_block: bool = False
+    ) -> bytes:
+        return await self._ask_about(
+            call, lambda left: Query(call, max_staleness, left, self.index, may_block), timeout
+        )
 
     async def forward_wait(self, call: bytes, known: bytes, rationed: bool, timeout: float) -> bytes | None:
         result = await self._ask_about(

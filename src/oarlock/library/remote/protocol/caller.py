@@ -15,6 +15,7 @@ from oarlock.library.access import CLOSED
 from oarlock.library.exactly_once import timeout_of
 from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.messages import (
+    HEARTBEAT_SECONDS,
     ROLLED_BACK,
     GetSchema,
     Query,
@@ -157,7 +158,7 @@ class Caller(ABC, Generic[C, S]):
         Raises:
             OutcomeUnknown: The connection has ended, and the request is not idempotent.
         """
-        began = self.time()
+        began, may_block = self.time(), False
         deadline = began + timeout if deadline is None else deadline
         limit = max(deadline, began + patience)
         while True:
@@ -165,6 +166,8 @@ class Caller(ABC, Generic[C, S]):
             connection = await self.connected(timeout, max(deadline - self.time(), 0.0))
             left = max(deadline - (now := self.time()), 0.001)
             message = request(left)
+            if may_block and isinstance(message, Query):
+                message = replace(message, may_block=True)
             if view is not self.seen.view:  # The request's index and the connection may be of two epochs.
                 continue
             if view.rollback is not None:
@@ -175,6 +178,7 @@ class Caller(ABC, Generic[C, S]):
             if isinstance(response, Result):
                 return self._on_result(connection, message, response, view, sent_at)
             self._on_mishap(connection, message, response, view, timeout, repeat=repeat)
+            may_block |= self.time() > now + HEARTBEAT_SECONDS
 
     def _deadlines(self, attempt_ends: float, call_ends: float, overtime: float) -> Deadlines:
         """Return when to stop waiting. Only a client with another member to turn to gives up early."""
