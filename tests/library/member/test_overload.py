@@ -161,12 +161,12 @@ def test_a_session_does_not_send_the_calls_that_have_waited_behind_refused_ones(
         session, sent = await replica.session(), []
         send = session._send
         session._send = lambda *attempt: sent.append(attempt) or send(*attempt)
-        calls = (session.submit(Kitchen.cook, dish, 10 * COST) for dish in range(1500))
+        calls = (session.submit(Kitchen.cook, dish) for dish in range(2000))
         assert {*map(type, await asyncio.gather(*calls, return_exceptions=True))} == {
             type(None),
             oarlock.Busy,
         }
-        assert len(sent) < 1100
+        assert len(sent) < 1600
         await session.submit(Kitchen.cook, 0)
 
     run(scenario)
