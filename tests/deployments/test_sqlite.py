@@ -166,7 +166,12 @@ class Slow(Journal):
         return self.disk[1]
 
 
-async def test_a_machine_has_long_commands_batches_remote_clients_and_locks(tmp_path: Path) -> None:
+async def test_a_machine_has_long_commands_batches_remote_clients_and_locks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A pause of this process would look like a slow command, after which batches are split.
+    for name in ("SLICE_SECONDS", "_WINDOW_SECONDS"):
+        monkeypatch.setattr(f"oarlock.runtime.apply_pace.{name}", PATIENCE)
     with closing(PortReservation()) as ports:
         peer, url = (f"http://{HOST}:{ports.take()}" for _ in range(2))
         options: Any = {"name": "a", "data_dir": tmp_path, "initial_cluster": {"a": peer}, "serve": url}

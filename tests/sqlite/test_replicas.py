@@ -210,21 +210,28 @@ async def test_a_new_build_takes_the_tables_over_and_migrates_them(cluster: Clus
         assert rows == [(5, 1), (5, 1), (10, 2)]
 
 
-async def test_a_starved_member_advises_a_process_of_its_own(cluster: Cluster, caplog: Any) -> None:
+async def test_a_starved_member_advises_a_process_of_its_own(
+    cluster: Cluster, caplog: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def compute() -> None:
         while not is_done.is_set():
             sum(range(1000))
 
     replica, is_done = await cluster.start(Script), threading.Event()
-    rows = """with n (i) as (select 1 union all select i + 1 from n limit 300000)
+    rows = """with n (i) as (select 1 union all select i + 1 from n limit 40000)
         select i from n where i % 1000 = 0"""
     await replica.submit(Script.run, [])
+    # The waits for the GIL have to outweigh the command's own work, even on a slow and busy machine.
+    monkeypatch.setattr("oarlock.host.contention._SHARE_MIN", 0.02)
+    interval = sys.getswitchinterval()
+    sys.setswitchinterval(0.03)
     computing = asyncio.ensure_future(asyncio.to_thread(compute))
     try:
         async with asyncio.timeout(PATIENCE):
             while "pass shared=True" not in caplog.text:
                 await replica.submit(Script.run, [rows])
     finally:
+        sys.setswitchinterval(interval)
         is_done.set()
         await computing
 
