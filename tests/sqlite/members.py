@@ -12,7 +12,7 @@ from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.extensions import encode_enable
-from oarlock.machine.levels import LEVEL
+from oarlock.machine.levels import LEVEL, Since
 
 
 class Script(oarlock.SqliteMachine):
@@ -112,13 +112,15 @@ class IndexedBank(Bank, version=2):
 
 
 class Member:
-    """Applies entries to a state machine, as a member does."""
+    """Applies entries to a state machine, as a member does while all of them run the commands."""
+
+    level = Since.STATEMENTS - 1
 
     def __init__(self, machine: Any, data_dir: Path | None = None) -> None:
         self.machine, self.adapter = machine, MachineAdapter(machine)
         if data_dir is not None:
             self.adapter.backend.open(str(data_dir), is_new=False)
-        self.apply(encode_enable(LEVEL))
+        self.apply(encode_enable(self.level))
 
     def entries(self, *calls: bytes) -> tuple[list[Command], int]:
         first = self.adapter.applied_index + 1
@@ -149,10 +151,42 @@ class Member:
         return self
 
     def restarted(self) -> Member:
-        return Member(type(self.machine)()).load(self.snapshot(), self.adapter.applied_index)
+        return type(self)(type(self.machine)()).load(self.snapshot(), self.adapter.applied_index)
 
     def rows(self) -> dict[str, list[Any]]:
         return {name: rows for name, rows in self.adapter.backend.rows().items() if rows}
 
     def sums(self) -> dict[str, int]:
         return state_sums(self.adapter)
+
+
+class Leader(Member):
+    """Runs calls, and applies the entries that it has made of them."""
+
+    level = LEVEL
+
+    def __init__(self, machine: Any, data_dir: Path | None = None) -> None:
+        self.log: list[Command] = []
+        super().__init__(machine, data_dir)
+
+    def apply(self, *calls: bytes) -> list[Any]:
+        results: list[Any] = []
+        while rest := calls[len(results) :]:
+            batch = self.adapter.executor.execute(rest, self.adapter.applied_index + 1)
+            commands, index = self.entries(*batch.fragments, *batch.commands)
+            self.log += commands
+            results += apply_inline(self.adapter, commands, index)[-len(batch.commands) :]
+        return results
+
+
+class Follower(Member):
+    """Applies the entries of a `Leader`."""
+
+    def __init__(self, machine: Any) -> None:
+        self.machine, self.adapter = machine, MachineAdapter(machine)
+
+    def follow(self, leader: Leader, count: int | None = None) -> Follower:
+        missing = [each for each in leader.log if each.index > self.adapter.applied_index][:count]
+        if commands := [Command(each.index, each.term, each.data, None, each.time) for each in missing]:
+            apply_inline(self.adapter, commands, commands[-1].index)
+        return self

@@ -254,7 +254,7 @@ def test_an_upgrade_cannot_leave_a_reference_to_a_missing_table() -> None:
 def test_what_another_sqlite_has_computed_for_an_index_is_computed_again() -> None:
     other = Member(Script())
     other.adapter.backend.engine = "SQLite 3.99.0"
-    other.adapter.backend.store.copy._writer.raw.create_function("round", 1, lambda _: 7, deterministic=True)
+    other.adapter.backend.store.copy.writer.raw.create_function("round", 1, lambda _: 7, deterministic=True)
     other.run("create table t (a, b as (round(a + 1)))", "insert into t values (2.2)")
     other.run("create index rounded on t (round(a))", "create index generated on t (b)")
     rows = other.restarted().run("select a from t where round(a) = 2", "select a from t where b = 3")
@@ -278,7 +278,7 @@ def test_an_upgrade_cannot_break_a_foreign_key() -> None:
 def test_a_full_database_is_never_a_result(way: str) -> None:
     member = Member(IndexedBank() if way == "upgrades" else SharingScript())
     [session] = member.apply(encode_open(60_000))
-    member.adapter.backend.store.copy._writer.run("pragma max_page_count = 1")
+    member.adapter.backend.store.copy.writer.run("pragma max_page_count = 1")
     if way == "upgrades":
         call = encode_switch(2)
     else:

@@ -9,8 +9,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, closing
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -21,45 +20,14 @@ import oarlock
 from oarlock.cli.replica.past import MemberPast
 from oarlock.library.backups import write_backup
 from oarlock.library.member import safeguards
-from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage.files import DiskUsage, RealFiles
-from tests.polling import PATIENCE, until, until_started
+from tests.polling import PATIENCE, until
 from tests.settings import seed_or
+from tests.sqlite.cluster import Cluster, close_without_snapshot
 from tests.sqlite.members import Bank, IndexedBank, Script
 from tests.test_docs import ROOT
 
 pytestmark = pytest.mark.slow
-
-
-class Cluster:
-    """Starts members in this process."""
-
-    def __init__(self, directory: Path, stack: AsyncExitStack) -> None:
-        self._directory, self._stack = directory, stack
-        ports = stack.enter_context(closing(PortReservation()))
-        self.urls = {name: f"http://{HOST}:{ports.take()}" for name in ("a", "b", "c", "clients")}
-
-    async def start(self, cls: Any, name: str = "a", members: str = "a", **options: Any) -> Any:
-        peers = {each: self.urls[each] for each in members}
-        options = {"data_dir": self._directory / name, "request_timeout": PATIENCE} | options
-        replica = oarlock.Replica(cls(), name=name, initial_cluster=peers, **options)
-        return await self._stack.enter_async_context(replica)
-
-    async def start_three(self, cls: Any, **options: Any) -> list[Any]:
-        replicas = [await self.start(cls, name, "abc", **options) for name in "abc"]
-        await until_started(replicas)
-        return replicas
-
-
-@pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
-    async with AsyncExitStack() as stack:
-        yield Cluster(tmp_path, stack)
-
-
-async def close_without_snapshot(replica: Any) -> None:
-    replica._access.running().snapshot_at_close = False
-    await replica.close()
 
 
 async def test_clients_have_sessions_locks_watches_and_commands(cluster: Cluster, caplog: Any) -> None:
@@ -123,7 +91,7 @@ async def test_a_replay_that_another_sqlite_changes_is_refused(cluster: Cluster,
     class Rounding(Script):
         @oarlock.command
         def store(self) -> None:
-            self.db.execute("insert into notes values ('rounded', ?)", (sqlite3.sqlite_version,))
+            self.db.execute("insert into notes values ('day', date(2460000))")
 
     monkeypatch.setattr("oarlock.library.member.safeguards.PAUSE_SECONDS", PATIENCE)
     replica = await cluster.start(Rounding)
@@ -132,7 +100,8 @@ async def test_a_replay_that_another_sqlite_changes_is_refused(cluster: Cluster,
     await until(lambda: not check._is_unrecorded)
     await close_without_snapshot(replica)
     monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
-    with pytest.raises(oarlock.IncompatibleCode, match=r"in notes.*now runs on .* with SQLite 3\.99"):
+    monkeypatch.setattr("oarlock.sqlite.chance.Chance._native", lambda *_: "another day")
+    with pytest.raises(oarlock.IncompatibleCode, match=r"in notes.*SQLite has changed"):
         await cluster.start(Rounding)
 
 
@@ -158,7 +127,7 @@ async def test_the_member_runs_on_with_the_old_tables_during_a_migration(cluster
     assert (seen, await upgrading, await replica.query(Bank.last_id)) == (1, 3, 2)
 
 
-async def test_a_failed_upgrade_halts_the_member_until_it_is_corrected(cluster: Cluster) -> None:
+async def test_a_failed_upgrade_changes_nothing_and_stops_nobody(cluster: Cluster) -> None:
     class Faulty(Bank, version=2):
         @oarlock.upgrade(to=2)
         def add_index(self) -> None:
@@ -167,11 +136,13 @@ async def test_a_failed_upgrade_halts_the_member_until_it_is_corrected(cluster: 
 
     replica = await cluster.start(Faulty, auto_upgrade=False)
     await replica.submit(Bank.transfer, "ann", "bob", 5)
-    with pytest.raises(oarlock.Stopped, match="no such column"):
+    with pytest.raises(oarlock.WrongVersion, match="no such column"):
         await replica.upgrade()
-    assert not replica.failed.done()
+    assert await replica.submit(Bank.transfer, "ann", "bob", 5) == 2
+    assert "no such column" in "".join(replica.status().machine.warnings)
     await replica.close()
-    assert await (await cluster.start(IndexedBank)).submit(Bank.transfer, "ann", "bob", 5) == 2
+    corrected = await cluster.start(IndexedBank)
+    assert (await corrected.upgrade(), await corrected.submit(Bank.transfer, "ann", "bob", 5)) == (2, 3)
 
 
 async def test_a_member_with_other_rows_is_repaired(cluster: Cluster, caplog: Any) -> None:

@@ -21,8 +21,8 @@ from oarlock.machine.versions import encode_switch
 from oarlock.sqlite import space
 from tests.library.remote.raw import RawClient
 from tests.polling import PATIENCE, until
+from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Bank, IndexedBank, Member
-from tests.sqlite.test_replicas import Cluster
 from tests.sqlite.test_space import leave_free
 
 pytestmark = pytest.mark.slow

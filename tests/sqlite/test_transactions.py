@@ -16,14 +16,19 @@ from oarlock import CommandFailed, DiskFailure, UsageError
 from oarlock.machine.clock import QueryClock
 from oarlock.sqlite import written_tables
 from tests.settings import seed_or
-from tests.sqlite.members import Member, RollingScript, Script, SharingScript
+from tests.sqlite.members import Leader, Member, RollingScript, Script, SharingScript
 
 ANN, BOB = "insert into parents values (1, 'ann')", "insert into parents values (2, 'bob')"
 
 
+@pytest.fixture(params=[Member, Leader])
+def kind(request: pytest.FixtureRequest) -> type[Member]:
+    return request.param
+
+
 @pytest.fixture(params=[Script, SharingScript])
-def member(request: pytest.FixtureRequest) -> Member:
-    return Member(request.param())
+def member(request: pytest.FixtureRequest, kind: type[Member]) -> Member:
+    return kind(request.param())
 
 
 @pytest.mark.parametrize(
@@ -45,12 +50,12 @@ def member(request: pytest.FixtureRequest) -> Member:
         ("analyze", "INDEXED BY"),
         ("create virtual table t using fts5(a)", "virtual tables"),
         ("select count(*) from dbstat", "dbstat"),
-        ("select random()", "pass it as an argument"),
-        ("select RandomBlob(4)", "pass it as an argument"),
-        ("select sqlite_version()", "pass it as an argument"),
+        ("select random()", "call `upgrade()`"),
+        ("select RandomBlob(4)", "call `upgrade()`"),
+        ("select sqlite_version()", "call `upgrade()`"),
         ("select total_changes()", "rowcount"),
         *(
-            (f"select {each}", "pass the time as an argument")
+            (f"select {each}", "call `upgrade()`")
             for each in ("current_timestamp", "date()", "time('NOW')", "strftime('%s')", "date(x'6e6f7700')")
         ),
         ("select datetime('2020-01-01', 'localtime')", "time zone"),
@@ -72,6 +77,9 @@ def test_a_refused_statement_undoes_its_command_and_no_other(member: Member, sql
     batch = [["insert into notes values ('a', 1)"], [ANN, sql], [BOB]]
     before, failure, after = member.apply(*(member.encode(Script.run, each) for each in batch))
     assert before == after == []
+    if isinstance(member, Leader) and reason in ("call `upgrade()`", "time zone"):
+        assert len(member.rows()["parents"]) == 2
+        return
     assert isinstance(failure, CommandFailed)
     assert reason in str(failure)
     assert member.rows() == {"notes": [("a", 1)], "parents": [(2, "bob")]}
@@ -101,6 +109,7 @@ def test_a_nested_command_is_undone_alone(member: Member) -> None:
 
 
 @pytest.mark.parametrize("default", ["current_timestamp", "(random())", "(datetime('now'))"])
+@pytest.mark.parametrize("kind", [Member])
 def test_the_default_of_a_column_is_deterministic(member: Member, default: str) -> None:
     member.run(f"create table t (a, b default {default})")
     for each in (member, member.restarted()):
@@ -182,7 +191,7 @@ def test_rows_are_read_on_demand_and_beside_nested_commands() -> None:
 @pytest.mark.parametrize(("cls", "commits"), [(SharingScript, 2), (Script, 4), (RollingScript, 4)])
 def test_commands_share_a_commit_only_where_that_makes_no_difference(cls: Any, commits: int) -> None:
     member, seen = Member(cls()), list[str]()
-    member.adapter.backend.store.copy._writer.raw.set_trace_callback(seen.append)
+    member.adapter.backend.store.copy.writer.raw.set_trace_callback(seen.append)
     member.apply(*(member.encode(Script.run, [sql]) for sql in (ANN, "drop table notes", BOB, "select 1")))
     assert sum(each.startswith("commit") for each in seen) == commits
 
@@ -264,7 +273,7 @@ def test_a_command_probes_only_the_tables_that_it_writes(member: Member) -> None
     member.run("create table untouched (a)")
     member.run(ANN)
     seen: list[str] = []
-    member.adapter.backend.store.copy._writer.raw.set_trace_callback(seen.append)
+    member.adapter.backend.store.copy.writer.raw.set_trace_callback(seen.append)
     for _ in range(2):
         member.run("select 1", "update parents set name = 'x'")
     assert '"parents"' in "".join(seen)

@@ -72,6 +72,12 @@ class FixedContext:
         """Call a query with its caller's context variables, except for the decimal context."""
         return copy_context().run(self._call, query, arguments)
 
+    def isolated(self, command: Callable[[], T]) -> T:
+        """Run a command on one member only, in any thread. What it changes in the context ends with it."""
+        context = self.of_commands.copy()
+        context.run(decimal.setcontext, context.run(decimal.getcontext).copy())
+        return context.run(command)
+
     def _call(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         decimal.setcontext(self._decimal.copy())
         return function(*arguments)

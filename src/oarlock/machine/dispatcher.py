@@ -52,6 +52,10 @@ from oarlock.machine.direct_calls import (
 )
 from oarlock.machine.error_texts import command_failure
 from oarlock.machine.evolution.compatibility import ClassSchema, checksum
+from oarlock.machine.executed.applying import apply_executed
+from oarlock.machine.executed.causes import Causes
+from oarlock.machine.executed.entries import EXECUTED_PREFIX, FRAGMENT_PREFIX, decode_fragment
+from oarlock.machine.executed.executor import Executor
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.levels import RELEASES, Since
 from oarlock.machine.parts import parts_by_path
@@ -122,6 +126,9 @@ class MachineAdapter:
         changed_at: The index of the latest change, by a command or by a snapshot.
         cluster_version: Holds `version`, and is what `oarlock.machine_version` reads.
         fingerprints: The checksums of the results of recent commands.
+        executor: Runs the calls of a database on the leader; None for other states.
+        converted_at: The index at which a cluster with earlier entries has begun to log statements, if this
+            process has applied that entry; otherwise 0.
 
     Raises:
         UsageError: `machine` is not a state machine, or its parameters or state cannot be serialized.
@@ -167,6 +174,18 @@ class MachineAdapter:
         self._is_rehearsing = False
         self._sessions = Sessions()
         self.fingerprints = Fingerprints()
+        self.causes = Causes()
+        self.executor = None if backend.statement_log is None else Executor(self, backend.statement_log)
+        self.converted_at = 0
+
+    @property
+    def logs_statements(self) -> bool:
+        """Whether only the leader runs commands, as of `applied_index`."""
+        return self.executor is not None and self.extensions.level >= Since.STATEMENTS
+
+    @property
+    def sessions(self) -> Sessions:
+        return self._sessions
 
     @property
     def is_unused(self) -> bool:
@@ -262,6 +281,10 @@ class MachineAdapter:
 
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
         """Run a query, treating all deadlines up to the time of `clock` as expired."""
+        if self.cluster_version.number > self._declared.version:
+            raise with_code(
+                Busy("this member stands by: a later build has migrated the state"), "other_build"
+            )
         before = query_clock.set(clock)
         try:
             return self.ask(lambda: self.backend.read(query))
@@ -454,8 +477,9 @@ class MachineAdapter:
             usual = decode_usual(command.data, level) if decode_usual and type(request) is not Call else None
             if usual is None or (parts is not None and parts.replaced_part_of(usual[0].name)):
                 results.append(self._apply_one(command))
-                if self.extensions.tenure is not tenure:
+                if self.extensions.tenure is not tenure or self.extensions.level != level:
                     decode_usual = None
+                    self._note_level(level, command.index)
                 if level < Since.FIXED_CONTEXT <= self.extensions.level:
                     self.backend.leave_level(level)
                     return
@@ -480,11 +504,15 @@ class MachineAdapter:
             except UsageError as error:
                 results.append(error)
 
+    def _note_level(self, before: int, index: int) -> None:
+        if 0 < before < Since.STATEMENTS and self.logs_statements:
+            self.converted_at = index
+
     def _usual_decoder(
         self, commands: Sequence[Command]
     ) -> Callable[[bytes, int], tuple[BoundCommand, Sequence[Any]] | None] | None:
         """Return what recognizes the calls that may be inlined in this tenure, if any may."""
-        if self.on_change is not None or self.recent is not None or not commands:
+        if self.on_change is not None or self.recent is not None or not commands or self.logs_statements:
             return None
         if not (stamp := self.extensions.tenure.stamp):
             return self._usual_calls.decode
@@ -495,28 +523,36 @@ class MachineAdapter:
     def _apply_one(self, command: Command) -> Any:
         """Apply a command and return its result, which may be an exception."""
         try:
+            if (log := self.backend.statement_log) is not None:
+                if command.data.startswith(EXECUTED_PREFIX):
+                    return apply_executed(self, log, command)
+                if command.data.startswith(FRAGMENT_PREFIX):
+                    return log.add_fragment(*decode_fragment(command.data), command.term)
+            return self._apply_call(command)
+        except (RequestError, UsageError) as error:
+            return self._as_result(error, command)
+
+    def _apply_call(self, command: Command) -> Any:
+        try:
             call = command.request if type(command.request) is Call else decode_call(command.data)
         except DECODE_ERRORS as error:
             raise self._incompatible(command, f"it is not an encoded command: {error}") from None
-        try:
-            if self.extensions.tenure.number and runs_application(call.name) and not self._is_rehearsing:
-                self._check_tenure(call, command)
-            if call.session or call.name in MANAGEMENT:
-                result = self._apply_in_session(call, command)
-                self._check_part(call)
-                return result
-            if call.name == SWITCH:
-                return self._switch(call, command)
-            if call.name == BEGIN_TENURE:
-                return self._begin_tenure(command)
-            spec, result = self._execute(call, command)
+        if self.extensions.tenure.number and runs_application(call.name) and not self._is_rehearsing:
+            self._check_tenure(call, command)
+        if call.session or call.name in MANAGEMENT:
+            result = self._apply_in_session(call, command)
             self._check_part(call)
-            if command.request is call:
-                return spec.results.encode_for(call.shape, result)
-            # Without a local caller, nobody can mutate the result, so skip the copy.
-            return result if command.request is None else spec.results.copy(result)
-        except (RequestError, UsageError) as error:
-            return self._as_result(error, command)
+            return result
+        if call.name == SWITCH:
+            return self._switch(call, command)
+        if call.name == BEGIN_TENURE:
+            return self._begin_tenure(command)
+        spec, result = self._execute(call, command)
+        self._check_part(call)
+        if command.request is call:
+            return spec.results.encode_for(call.shape, result)
+        # Without a local caller, nobody can mutate the result, so skip the copy.
+        return result if command.request is None else spec.results.copy(result)
 
     def _check_part(self, call: Call) -> None:  # compat-level: 3
         """Raise `UsageError` instead of acknowledging a command that has run on a replaced part.
@@ -533,11 +569,16 @@ class MachineAdapter:
         if tenure.voids(call.tenure):
             raise with_code(Busy("the build in force has changed: nothing was done"), "other_build")
         # A member stands by before it gets here, so this is only a second line of defense.
-        if not self.may_execute(command.index):
+        if not (self.may_execute(command.index) or self.logs_statements):
             raise IncompatibleCode(
                 f"only the build {tenure.build!r} may execute the entry at index {command.index}: start this "
                 "member with that build, and stop it cleanly"
             )
+
+    def _check_runs_everywhere(self, call: Call) -> None:
+        """Raise `Busy` for a call that a halted leader has logged, instead of running it."""
+        if self.logs_statements and runs_application(call.name):
+            raise with_code(Busy("the leader could not run this call: nothing was done"), "other_build")
 
     def _begin_tenure(self, command: Command) -> None:
         before, proposed = self.extensions.tenure, decode_tenure(command.data)
@@ -563,16 +604,23 @@ class MachineAdapter:
             if self.on_change is not None:
                 self.on_change(f"{prefix}expire", arguments)
 
+    def bind(self, call: Call) -> tuple[BoundCommand, list[Any]]:
+        """Return the method of a call, and its arguments. Their validators can raise anything."""
+        target = self.commands.by_name.get(call.name) or self.commands.find(call.name)
+        arguments = target.spec.logged_arguments(call, self.extensions.level)
+        if call.defaults is not None and call.shape != target.spec.shape:
+            self.commands.check_fields(call, target.spec, self.cluster_version.number)
+        return target, arguments
+
     def _execute(self, call: Call, command: Command) -> tuple[MethodSignature, Any]:
         """Call the method of a command. Raises `CommandFailed`, or `IncompatibleCode`."""
         index = command.index
+        if self.executor is not None:
+            self._check_runs_everywhere(call)
         if self._excludes:
             self._exclude(call, command)
         try:
-            name, method, spec = self.commands.by_name.get(call.name) or self.commands.find(call.name)
-            arguments = spec.logged_arguments(call, self.extensions.level)
-            if call.defaults is not None and call.shape != spec.shape:
-                self.commands.check_fields(call, spec, self.cluster_version.number)
+            (name, method, spec), arguments = self.bind(call)
         except MemoryError:
             raise
         except Exception as error:  # model validators can raise anything
@@ -607,8 +655,11 @@ class MachineAdapter:
             encoded = spec.results.encode_for(spec.shape, result)
         except UsageError:  # A listener must not change the outcome of a command.
             encoded = b""
-        index, level = self.extensions.epoch.number + command.index, self.extensions.level
-        return CommandRecord(index, bytes(command.data), encoded, self._sessions.now, self.version, level)
+        return self.record_of(command.index, bytes(command.data), encoded)
+
+    def record_of(self, index: int, call: bytes, result: bytes) -> CommandRecord:
+        index, level = self.extensions.epoch.number + index, self.extensions.level
+        return CommandRecord(index, call, result, self._sessions.now, self.version, level)
 
     def _settle(self, name: str) -> None:
         originals = [each[2] for each in self._loans.stored]
@@ -661,12 +712,8 @@ class MachineAdapter:
             [wanted] = map(_number.decode, call.arguments)
         except DECODE_ERRORS as error:
             raise self._incompatible(command, f"it is not a valid version switch: {error}") from None
-        label = self.commands.label
-        if wanted > self.code_version:
-            raise NewerVersion(
-                f"the cluster has switched to version {wanted} of {label} at index {command.index}, but this"
-                f" code has version {self.code_version}. Downgrades are not possible: run the newer code"
-            )
+        self._check_runs_everywhere(call)
+        self.check_version(wanted, command.index)
         before, due = self.version, self.upgrades_up_to(wanted)
         if due and self.backend.has_transactions:
             self.backend.migrate(due, command.index)
@@ -684,6 +731,15 @@ class MachineAdapter:
             self.on_change("", ())
         self.fingerprints.add(command.index, SWITCH, self.version)
         return self.version
+
+    def check_version(self, wanted: int, index: int) -> None:
+        """Raise `NewerVersion` if this code is too old for the switch at an index."""
+        if wanted > self.code_version:
+            raise NewerVersion(
+                f"the cluster has switched to version {wanted} of {self.commands.label} at index {index}, "
+                f"but this code has version {self.code_version}. Downgrades are not possible: run the newer "
+                "code"
+            )
 
     def upgrades_up_to(self, version: int) -> Upgrades:
         """Return the `upgrade` methods that a switch to a version would run."""
@@ -706,11 +762,16 @@ class MachineAdapter:
             self._loans.stored.clear()
 
     async def rehearse_upgrades(self, in_thread: InThread) -> None:
-        """Run the pending upgrades without an entry. The state is undefined until a snapshot is installed.
+        """Run the pending upgrades without an entry.
+
+        Unless the cluster logs statements, the state is then undefined until a snapshot is installed.
 
         Raises:
             IncompatibleCode: They have failed in any way. The cause is the application's exception.
         """
+        if self.executor is not None and self.logs_statements:
+            await in_thread(self.executor.rehearse)
+            return
         self._is_rehearsing = True
         try:
             try:

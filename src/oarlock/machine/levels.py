@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from typing import Final
 
-LEVEL: Final = 4
+LEVEL: Final = 5
 """The feature level of this release."""
 INITIAL_LEVEL: Final = 3
 """The feature level of a new cluster, which can therefore still accept members of earlier releases."""
 OLDEST_PEER_LEVEL: Final = 3
 """The feature level of the oldest release whose members this release works with."""
-RELEASES: Final = {1: "0.2", 2: "0.3", 3: "0.4", 4: "0.7"}
+RELEASES: Final = {1: "0.2", 2: "0.3", 3: "0.4", 4: "0.7", 5: "0.8"}
 """The release that has introduced each feature level."""
 
 
@@ -95,3 +95,8 @@ class Since:
     """A part's command runs on the object that its attribute holds now, even if a method has replaced it."""
     EXACT_STATES: Final = 4
     """Snapshots keep a `Decimal` field's integer, an enum member, and what a validator would change."""
+
+    # ---- Level 5
+
+    STATEMENTS: Final = 5
+    """On SQLite, only the leader runs a command, and logs its statements: see `oarlock.machine.executed`."""

@@ -237,6 +237,8 @@ def _handle_forwarded_commands(raft: Raft, message: Propose) -> None:
         transfer.hold(raft, message)
         return
     try:
+        if raft.holds_back is not None and raft.holds_back(message.commands, message.sender):
+            return
         propose(raft, message.commands)
     except Busy:
         raft.reject_batch(message, busy=True)

@@ -37,7 +37,7 @@ from oarlock.raft.cluster_clock import ClusterClock
 from oarlock.raft.config import Config
 from oarlock.raft.durability import Durability
 from oarlock.raft.election_timer import ElectionTimer
-from oarlock.raft.leader_state import LeaderState
+from oarlock.raft.leader_state import LeaderState, leading_of, stamp
 from oarlock.raft.log import RaftLog
 from oarlock.raft.membership import ConfigurationHistory
 from oarlock.raft.messages import (
@@ -165,6 +165,11 @@ class Raft:
         self.follows_priorities = True
         """Whether a leader starts the transfer to a member with a higher priority. A driver that has to
         prepare for transfers turns this off, and calls `transfer.preferred_leader` itself."""
+        self.unfit_to_lead: Collection[NodeId] = ()
+        """The members that could not serve commands as the leader. Their priorities do not count."""
+        self.holds_back: Callable[[Sequence[bytes], NodeId], bool] | None = None
+        """Gets the commands that a leader is about to append, and their sender. If it returns True, the
+        driver has taken them, and calls `append_held` in this term or never. It may raise `Busy`."""
         self.answered_round = 0
         """The current leader's latest heartbeat round that this member has acknowledged."""
         self.forwarded_reads: dict[int, float] = {}
@@ -362,7 +367,7 @@ class Raft:
         Returns:
             The log index of the first command. The other commands have consecutive indexes. The commands are
             committed once they appear in `Ready.committed` with the current term. If a Ready returns an entry
-            of another term at a command's index, the command is lost.
+            of another term at a command's index, the command is lost. It is 0 if `holds_back` has taken them.
 
         Raises:
             NotLeader: this member is not the leader, or is transferring leadership. Nothing was appended.
@@ -373,7 +378,20 @@ class Raft:
             raise NotLeader(self.leader_id)
         if self.leading.transfer is not None:
             raise NotLeader  # the driver keeps the commands until a new leader exists, or the transfer fails
+        if self.holds_back is not None and self.holds_back(commands, self.id):
+            return 0
         return leader.propose(self, commands)
+
+    def append_held(self, commands: Sequence[bytes], now: float) -> None:
+        """On a leader without a transfer, append commands for those that `holds_back` has taken."""
+        self.now = now
+        leading_of(self).uncommitted_bytes += sum(map(len, commands))
+        leader.append_commands(self, commands)
+
+    def next_timestamp(self, now: float) -> int:
+        """Return the cluster time of the entries that this leader would append now."""
+        self.now = now
+        return stamp(self)
 
     def forward(self, batch: int, commands: Sequence[bytes], now: float) -> None:
         """Forward commands to the leader, at most once. `Ready.rejected_batches` reports a rejection.

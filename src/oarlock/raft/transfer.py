@@ -192,11 +192,12 @@ def reject_held(raft: Raft) -> None:
 def best_target(raft: Raft, gone: Collection[NodeId] = ()) -> NodeId:
     """Return the responsive voter with the longest log, breaking ties by priority, or `NOBODY`."""
     candidates = [
-        (progress.match_index, _priority(raft, peer), -peer)  # the lowest ID, if all else is equal
+        # The lowest ID wins if all else is equal.
+        (peer not in raft.unfit_to_lead, progress.match_index, _priority(raft, peer), -peer)
         for peer, progress in leading_of(raft).progress.items()
         if peer in raft.configuration.voters and peer not in gone and responsive(raft, progress)
     ]
-    return -max(candidates)[2] if candidates else NOBODY
+    return -max(candidates)[-1] if candidates else NOBODY
 
 
 def preferred_leader(raft: Raft) -> NodeId:
@@ -211,11 +212,12 @@ def preferred_leader(raft: Raft) -> NodeId:
         for peer, progress in leading_of(raft).progress.items()
         if peer in raft.configuration.voters
         and _priority(raft, peer) > own
+        and peer not in raft.unfit_to_lead
         and responsive(raft, progress)
         and progress.state is ProgressState.REPLICATE
         and progress.match_index >= raft.commit_index  # as a leader, a slow disk would delay all writes
     ]
-    return -max(candidates)[2] if candidates else NOBODY
+    return -max(candidates)[-1] if candidates else NOBODY
 
 
 def _priority(raft: Raft, node_id: NodeId) -> int:

@@ -38,6 +38,7 @@ from oarlock.errors import (
 )
 from oarlock.host.garbage import note_processed
 from oarlock.machine import Command, Machine, TakesLong
+from oarlock.machine.executed.executor import Executor
 from oarlock.raft import EntryKind, Raft, Ready
 from oarlock.raft.messages import InstallSnapshot
 from oarlock.raft.types import Entry, Index, NodeId, Snapshot, StoredSnapshot
@@ -78,6 +79,7 @@ class Applier:
         on_configuration: called when a configuration was committed.
         on_term: called before the first entries of a term are applied, while the log still has them.
         pace: if given, entries are applied in slices, between which the event loop does its other work.
+        executor: tells the pace what commands have cost their leader, if the state is a database.
 
     Attributes:
         halted: the error that halted the member, or None.
@@ -96,6 +98,7 @@ class Applier:
     on_configuration: Callable[[], None]
     on_term: Callable[[], None] = lambda: None
     pace: ApplyPace | None = None
+    executor: Executor | None = None
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
@@ -307,8 +310,13 @@ class Applier:
         else:
             if self.pace is not None and commands:
                 self._spent += (seconds := self._clock() - began)
-                self.pace.applied(len(commands), seconds, self.raft.log.commit_index - commands[-1].index)
+                self._note_pace(self.pace, commands, seconds)
             self._applied(ready, commands, ours, began, results)
+
+    def _note_pace(self, pace: ApplyPace, commands: list[Command], seconds: float) -> None:
+        if self.executor is not None:
+            seconds, self.executor.logged_seconds = seconds + self.executor.logged_seconds, 0.0
+        pace.applied(len(commands), seconds, self.raft.log.commit_index - commands[-1].index)
 
     def _applied(
         self, ready: Ready, commands: list[Command], ours: Ours, began: float, results: list[Any]

@@ -27,6 +27,13 @@ OnStarved = Callable[[Cause, float], None]
 
 async def watch_pauses(runtime: Runtime, on_starved: OnStarved = lambda cause, seconds: None) -> None:
     """Record the long pauses of the running loop, each with its cause. Runs until it is cancelled."""
+
+    def on_starved_command(seconds: float) -> None:
+        runtime.observations.paused("threads", seconds, ThreadUsage.now().at)
+        on_starved("threads", seconds)
+
+    if runtime.sequencer is not None:
+        runtime.sequencer.on_starved = on_starved_command
     with watching_collections():
         while True:
             await _watch_period(runtime, on_starved)
@@ -36,7 +43,7 @@ async def _watch_period(runtime: Runtime, on_starved: OnStarved) -> None:
     timeout = runtime.raft.config.election_timeout
     shortest = max(_TIMEOUT_SHARE * timeout, _SECONDS_MIN)
     interval = shortest / _CHECKS
-    short_delays = []
+    short_delays, waited = [], _waited_for_commands(runtime)
     first = before = ThreadUsage.now()
     while before.at < first.at + PERIOD_SECONDS:
         await asyncio.sleep(interval)
@@ -51,10 +58,15 @@ async def _watch_period(runtime: Runtime, on_starved: OnStarved) -> None:
             elif cause == "threads":
                 short_delays.append(seconds - interval)
         before = after
-    delay = sum(short_delays)
+    delay = sum(short_delays) - (_waited_for_commands(runtime) - waited)
     if delay >= _STARVED_SHARE * PERIOD_SECONDS and _cause(first, before, delay) == "threads":
         runtime.observations.paused("threads", interval + max(short_delays), before.at)
         on_starved("threads", delay)
+
+
+def _waited_for_commands(runtime: Runtime) -> float:
+    """Return the seconds that the event loop has given to a leader's commands on purpose."""
+    return 0.0 if runtime.sequencer is None else runtime.sequencer.waited_seconds
 
 
 def _cause(before: ThreadUsage, after: ThreadUsage, delay: float) -> Cause:

@@ -38,6 +38,7 @@ from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.ports import LogStorage
 from oarlock.runtime.proposals import Proposals
 from oarlock.runtime.reads import Reads
+from oarlock.runtime.sequencer import Sequencer
 from oarlock.runtime.settings import Host
 
 _log = logging.getLogger("oarlock.runtime")
@@ -67,6 +68,7 @@ class ReadyLoop:
         on_fork: called with the leader's ID and the error if the leader lacks committed entries. Without an
             `on_fork` callback, this member stops when it finds that the leader lacks committed entries.
         is_watched: returns whether clients watch the state machine for changes.
+        sequencer: runs commands before they are logged, if the state is a database.
     """
 
     raft: Raft
@@ -84,6 +86,7 @@ class ReadyLoop:
     on_failure: Callable[[BaseException], None]
     on_fork: Callable[[int, LogForked], None] | None = None
     is_watched: Callable[[], bool] = lambda: True
+    sequencer: Sequencer | None = None
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
@@ -142,6 +145,8 @@ class ReadyLoop:
     async def close(self) -> None:
         """Stop processing, and wait until the state machine has finished. Idempotent."""
         self.stop()
+        if self.sequencer is not None:
+            await self.sequencer.close()
         await self.applier.close()
 
     @property
@@ -161,17 +166,15 @@ class ReadyLoop:
                 self.raft.timeout(now)
             self._iterations_read = 0
             is_gathering = self._gathering.holds(now)
-            if self.proposals.queued and not is_gathering:
-                self.proposals.send(self.raft, now)
-                self._gathering.sent(now)
+            self._propose(now, sends=bool(self.proposals.queued) and not is_gathering)
             if self.reads.queued:
                 self.reads.ask(self.raft, now)
-            has_callers = self.proposals.count or self.reads.count
+            has_callers = self.proposals.count or self.reads.count or (self.sequencer and self.raft.leading)
             self.raft.apply_policy.unwatched = not (has_callers or self.is_watched())
             ready = self.raft.ready()
             if ready is not None:
                 self._process(ready)
-                if self.raft.has_more:
+                if self.raft.has_more or (self.sequencer and self.sequencer.is_due):
                     self.schedule()  # in the next iteration, so that other tasks can run
             if self.raft.leader_id != self.observations.leader:
                 self.observations.led_by(self.raft.leader_id)
@@ -182,6 +185,14 @@ class ReadyLoop:
                 self._set_timer(self._gathering.deadline if is_gathering else math.inf)
         except Exception as error:
             self.fail(error)
+
+    def _propose(self, now: float, *, sends: bool) -> None:
+        if sends:
+            self.proposals.send(self.raft, now)
+        if self.sequencer is not None:
+            self.sequencer.advance(now)
+        if sends:
+            self._gathering.sent(now)
 
     def _must_read_first(self, now: float) -> bool:
         """Return whether to postpone an expired timeout, because a peer's message may still be unread.

@@ -25,12 +25,14 @@ from oarlock.machine.levels import LEVEL
 from oarlock.machine.versions import encode_switch
 from oarlock.raft import Index, NodeId, Term
 from oarlock.raft.quorum import agreed
+from oarlock.raft.transfer import best_target
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.peer_table import REPEAT_SECONDS, TICK_SECONDS, PeerTable
 from oarlock.runtime.startup import Step
 
 _log = logging.getLogger("oarlock.runtime")
 
+_FAILURE_LENGTH_MAX = 2000
 _PATIENCE_SECONDS = 3 * REPEAT_SECONDS
 """How long an operator's switch waits for the members to announce their versions."""
 
@@ -44,7 +46,7 @@ class VersionedMachine(Protocol):
     def code_version(self) -> int: ...
 
 
-class VersionReport(msgspec.Struct, frozen=True, tag="version"):
+class VersionReport(msgspec.Struct, frozen=True, tag="version", omit_defaults=True):
     """The out-of-band message in which a member announces the version of its code."""
 
     version: int
@@ -56,6 +58,10 @@ class VersionReport(msgspec.Struct, frozen=True, tag="version"):
     halted: bool
     level: int
     """The feature level of the sender's release: see `oarlock.machine.levels`."""
+    can_execute: bool = False
+    """Whether the cluster logs statements, and the sender could run the commands as its leader."""
+    failed_upgrade: str = ""
+    """Why the pending upgrade has failed while the sender was the leader."""
 
 
 class Rollout:
@@ -93,6 +99,7 @@ class Rollout:
         self._reports.describe = lambda peer: self._own()
         self._reports.announce()
         while True:
+            self._note_executors()
             if runtime.leader_id == runtime.node_id:
                 with suppress(RequestError):
                     await self._lead()
@@ -117,18 +124,31 @@ class Rollout:
         """Whether a member requires an operator to trigger the version switch."""
         return any(said is not None and not said.automatic for said in self._announced().values())
 
+    @property
+    def failed_upgrade(self) -> str:
+        """Why the pending upgrade of a database has failed on a member that is still running, or ""."""
+        reports = (
+            each for each in self._announced().values() if each and each.version > self._machine.version
+        )
+        return next((each.failed_upgrade for each in reports if each.failed_upgrade), "")
+
     def obstacle(self, version: int) -> str:
         """Return what prevents the cluster from switching to a version, or "" if nothing does."""
         raft, needed = self._runtime.raft, self._needed().items()
         if late := [member_name(raft, each) for each, said in needed if not said or said.version < version]:
             return f"these members have not announced version {version}: {', '.join(late)}"
-        return f"the switch is left to the operator: {wording().how_to_upgrade}" if self.manual else ""
+        return (
+            f"the switch is left to the operator: {wording().how_to_upgrade}"
+            if self.manual
+            else self.failed_upgrade
+        )
 
     async def switch(self, timeout: float) -> int:
         """Switch to the version of this member's code, and return the cluster's version.
 
         Raises:
-            WrongVersion: another member does not have that version, or does not respond.
+            WrongVersion: another member does not have that version, or does not respond; or the upgrade of a
+                database has failed.
         """
         wanted = self._machine.code_version
         try:
@@ -145,26 +165,38 @@ class Rollout:
                 await asyncio.sleep(TICK_SECONDS)
         return self._machine.version
 
+    def _note_executors(self) -> None:
+        """Keep the leadership from the members that could not run commands, whatever their priorities."""
+        runtime, executors = self._runtime, self._executors()
+        if (sequencer := runtime.sequencer) is not None:
+            sequencer.peers_execute |= bool(executors)
+            if sequencer.is_active:
+                runtime.raft.unfit_to_lead = [each for each in runtime.others if each not in executors]
+
+    def _executors(self) -> list[NodeId]:
+        return [each for each, said in self._reports.current.items() if said.can_execute]
+
     async def _lead(self) -> None:
-        runtime = self._runtime
+        runtime, sequencer = self._runtime, self._runtime.sequencer
+        if sequencer is not None and sequencer.is_active and not sequencer.can_execute:
+            is_catching_up = runtime.halted is None and not runtime.raft.unverified and sequencer.is_behind
+            if not is_catching_up and (target := best_target(runtime.raft, runtime.raft.unfit_to_lead)):
+                await runtime.transfer_leadership(target)
+            return
         if isinstance(runtime.halted, IncompatibleCode):
             able = [each for each, said in self._reports.current.items() if not said.halted]
             if able := [each for each in sorted(able) if runtime.configuration.is_voter(each)]:
                 await runtime.transfer_leadership(able[0])
             return
         version = self._common_version()
-        if version <= self._machine.version or self.manual or self._has_build():
+        if version <= self._machine.version or self.manual or self._has_build() or self._own().failed_upgrade:
             return
         command = self.stamp(encode_switch(version))
         if self._logged != (runtime.term, command):
             # Synchronously, so that no membership change comes between the decision and the entry.
-            index = runtime.append(command)
+            runtime.append(command)
             self._logged = runtime.term, command
-            _log.info(
-                "all running members support state machine version %d: switching to that version at index %d",
-                version,
-                index,
-            )
+            _log.info("all running members support state machine version %d: switching to it", version)
 
     def _is_settled(self) -> bool:
         """Return whether all connected members have announced their versions, and no switch is due."""
@@ -173,7 +205,8 @@ class Rollout:
             is_current = said is not None and said.configuration == runtime.configuration_index
             if not is_current and runtime.is_connected(member):
                 return False
-        return self.manual or self._has_build() or self._common_version() <= self._machine.version
+        is_left = self.manual or self._has_build() or bool(self.failed_upgrade)
+        return is_left or self._common_version() <= self._machine.version
 
     def _common_version(self) -> int:
         """Return the highest version that all members have announced in the current configuration, or 0."""
@@ -202,7 +235,11 @@ class Rollout:
 
     def _own(self) -> VersionReport:
         index, halted = self._runtime.raft.configuration_index, self._runtime.halted is not None
-        return VersionReport(self._machine.code_version, index, self._automatic, halted, LEVEL)
+        report = VersionReport(self._machine.code_version, index, self._automatic, halted, LEVEL)
+        if (sequencer := self._runtime.sequencer) is None:
+            return report
+        failure = sequencer.executor.failed_upgrade[:_FAILURE_LENGTH_MAX]
+        return msgspec.structs.replace(report, can_execute=sequencer.can_execute, failed_upgrade=failure)
 
     def _on_announcement(self, sender: NodeId, report: VersionReport) -> None:
         self._reports.store(sender, report)

@@ -14,6 +14,7 @@ import msgspec
 
 from oarlock.errors import Busy, NoRoom, OarlockError, RequestError, Stopped, StorageError, UsageError
 from oarlock.machine import Machine
+from oarlock.machine.executed.executor import Executor
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
 from oarlock.runtime.addresses import PeerAddresses
@@ -34,6 +35,7 @@ from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.recovery import InitialState, prepare, recover
+from oarlock.runtime.sequencer import Sequencer
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
@@ -159,6 +161,7 @@ class Runtime:
         self._leaving: asyncio.Task[None] | None = None
         # These are created by `start`, around the recovered state:
         self._ready_loop: ReadyLoop | None = None
+        self.sequencer: Sequencer | None = None
         self._changes: ChangeRequests
         self._handovers: Handovers
         self._addresses: PeerAddresses
@@ -312,6 +315,7 @@ class Runtime:
             raft, self._changes, self._addresses, self._peers, self._own, self.is_connected
         )
         self._transport.connection_observers.append(self._events.connection)
+        executor: Executor | None = getattr(machine, "executor", None)
         self._applier = applier = Applier(
             raft,
             host,
@@ -326,7 +330,10 @@ class Runtime:
             on_configuration=self._on_configuration,
             on_term=self._on_commit,
             pace=self.pace if self._runs_application else None,
+            executor=executor,
         )
+        if executor is not None:
+            self.sequencer = Sequencer(raft, host, applier, executor)
         self._ready_loop = ReadyLoop(
             raft,
             host,
@@ -342,6 +349,7 @@ class Runtime:
             is_watched=lambda: self.is_watched(),
             on_configuration=self._on_configuration,
             on_failure=self._on_failure,
+            sequencer=self.sequencer,
             on_fork=None if self._admission is None else self._admission.forked,
         )
         return self._ready_loop
@@ -522,7 +530,7 @@ class Runtime:
         self._proposals.add(data, lambda result, error: None, None, timeout, self._loop.time(), ANY)
 
     def append(self, data: bytes) -> Index:
-        """Append a command to the leader's log now, ignoring its result. Raises `NotLeader` or `Busy`."""
+        """Propose a command on the leader now, ignoring its result. Raises `NotLeader` or `Busy`."""
         self._running().schedule()
         return self.raft.propose([bytes(TAG_BYTES) + data], self._clock())
 
@@ -554,6 +562,11 @@ class Runtime:
     async def _snapshot_written(self) -> None:
         while self._snapshots.writing:  # noqa: ASYNC110 - the ready loop is stopped during shutdown
             await asyncio.sleep(_POLL_SECONDS)
+
+    @property
+    def uncovered_bytes(self) -> int:
+        """The size of the applied entries that no snapshot covers."""
+        return self._snapshots.uncovered_bytes
 
     def disk_capacity(self, size: int) -> float:
         """Return the largest state for which the disk has room: see `SnapshotWriter.disk_capacity`."""

@@ -1,6 +1,7 @@
 """`SqliteBackend`: keeps the state in a SQLite database.
 
-A snapshot consists of `_MAGIC`, the size of the `_Head` in four bytes, the head, and the database's file.
+A snapshot consists of two magic bytes, the size of the `_Head` in four bytes, the head, the fragments of an
+unfinished transaction, and the database's file.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import logging
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from itertools import chain
@@ -18,7 +20,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.errors import DECODE_ERRORS, DiskFailure, IncompatibleCode, UsageError
+from oarlock.errors import DECODE_ERRORS, Busy, DiskFailure, IncompatibleCode, UsageError
 from oarlock.machine.backends.base import Backend, Dispatch, Pin, QueryInterrupted, Upgrades
 from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
@@ -26,14 +28,19 @@ from oarlock.machine.clock import CommandClock, now
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine, upgrades_of
 from oarlock.machine.dispatcher import upgrade_failure
-from oarlock.machine.levels import LEVEL
+from oarlock.machine.executed.entries import takes_long
+from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Steps, TakesLong, run_steps
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable
 from oarlock.machine.versions import SWITCH, NewerVersion, at_version, declared_by
 from oarlock.sqlite.capture import DatabaseCapture
+from oarlock.sqlite.connection import disk_failure
 from oarlock.sqlite.pin import DatabasePin
+from oarlock.sqlite.recording import FRAGMENT_BYTES
 from oarlock.sqlite.schema import check_unedited, quoted
+from oarlock.sqlite.spool import Spool
+from oarlock.sqlite.statement_log import SqliteLog
 from oarlock.sqlite.store import Store
 from oarlock.sqlite.upgrade_checksums import record_of, review
 
@@ -41,7 +48,7 @@ T = TypeVar("T")
 
 _log = logging.getLogger("oarlock.library")
 
-_MAGIC = b"\xc1\x03"
+_MAGIC, _MAGIC_OF_0_7 = b"\xc1\x05", b"\xc1\x03"
 """A byte that MessagePack never uses, and the format number. A low-level `Machine` has 1, 2 and 4."""
 _SIZE_BYTES = 4
 _SWITCH_NAME = msgspec.msgpack.encode(SWITCH)
@@ -57,6 +64,8 @@ class _Head(msgspec.Struct, array_like=True):
     extensions: StoredExtensions | None
     upgrades: list[int]
     """Identifies the upgrades that have run: see `oarlock.sqlite.upgrade_checksums`."""
+    fragment_term: int = 0
+    fragment_bytes: int = 0
 
 
 _decode_head = msgpack_decoder(_Head).decode
@@ -79,7 +88,12 @@ class SqliteBackend(Backend):
         self._is_busy = False
         """Whether the database is ahead of the applied index, so that it must not be captured."""
         self._has_migrated = False
-        self._upgrades: list[int] = []
+        self.statement_log: SqliteLog = SqliteLog(store)
+
+    def disk_bytes(self) -> int:
+        with suppress(OSError):
+            return sum(each.stat().st_size for each in self.store.copy.directory.iterdir())
+        return 0
 
     def open(self, data_dir: str | None, *, is_new: bool) -> None:
         self.store.open(None if data_dir is None else Path(data_dir), is_new=is_new)
@@ -89,12 +103,14 @@ class SqliteBackend(Backend):
 
     def reset(self) -> None:
         self.store.replace(None)
-        self._upgrades = []
+        self.statement_log.upgrades, self.statement_log.fragments = [], None
 
     def close(self) -> None:
         self.store.close()
 
     def read(self, query: Callable[[], T]) -> T:
+        if self.store.is_provisional:
+            raise Busy("the cluster has not logged its initial rows yet: retry later")
         return query() if self.store.pinned_here() else self.store.copy.read(query)
 
     def interruptibly(self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
@@ -124,8 +140,10 @@ class SqliteBackend(Backend):
         self.check_storage()
         if commands and not self.store.is_used:
             self.store.mark_used()
+        if commands and commands[0].term != self.statement_log.fragment_term:
+            self.statement_log.fragments = None
         for command in commands:
-            if _is_switch(command):
+            if _takes_long(command):
                 return run_steps(self._steps(dispatch, commands, applied_index))
         return self._finish(dispatch, commands, applied_index, [])
 
@@ -133,10 +151,10 @@ class SqliteBackend(Backend):
         results: list[Any] = []
         self._is_busy = True
         for place, command in enumerate(commands):
-            if _is_switch(command):
+            if _takes_long(command):
                 with self.store.copy.batch():
                     results += dispatch(commands[len(results) : place], 0)
-                results += yield from self._switch(dispatch, command)
+                results += yield from self._apply_long(dispatch, command)
         try:
             return self._finish(dispatch, commands[len(results) :], applied_index, results)
         except TakesLong as long:
@@ -145,7 +163,7 @@ class SqliteBackend(Backend):
     def _finish(
         self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int, results: list[Any]
     ) -> list[Any]:
-        """Apply the commands after a batch's last switch, and add their results. Raises `TakesLong`."""
+        """Apply the commands after a batch's last long one, and add their results. Raises `TakesLong`."""
         copy, began = self.store.copy, monotonic()
         self._is_busy = False
         if len(commands) > 1:
@@ -165,7 +183,7 @@ class SqliteBackend(Backend):
         self._is_busy = False
         return results
 
-    def _switch(self, dispatch: Dispatch, command: Command) -> Steps:
+    def _apply_long(self, dispatch: Dispatch, command: Command) -> Steps:
         self._has_migrated = False
         try:
             return dispatch([command], 0)
@@ -177,6 +195,7 @@ class SqliteBackend(Backend):
         return results
 
     def transact(self, method: Callable[..., T], *arguments: Any) -> T:
+        self.store.copy.writer.allow_chance(False)
         return self.store.copy.transact(method, arguments)
 
     def check_storage(self) -> None:
@@ -196,6 +215,7 @@ class SqliteBackend(Backend):
         raise TakesLong(beside)
 
     def _run_upgrades(self, upgrades: Upgrades, index: int, milliseconds: int) -> None:
+        self.store.copy.writer.allow_chance(False)
         for version, method in upgrades:
             try:
                 with at_version(version), CommandClock(milliseconds):
@@ -203,7 +223,7 @@ class SqliteBackend(Backend):
             except Exception as error:
                 self.check_storage()
                 raise upgrade_failure(method, index, error) from error
-            self._upgrades.extend(record_of(version, method))
+            self.statement_log.upgrades.extend(record_of(version, method))
 
     # ---- Snapshots
 
@@ -216,28 +236,34 @@ class SqliteBackend(Backend):
         decimal: DecimalSettings | None,
     ) -> Capture:
         built_in = msgspec.Raw(extensions.encode()) if extensions.level else None
-        head = msgspec.msgpack.encode(
-            (
-                self.engine,
-                self.store.schema,
-                version,
-                sessions.now,
-                sessions.stored(extensions.level),
-                decimal,
-                built_in,
-                self._upgrades,
-            )
-        )
-        return self._capture(_MAGIC + len(head).to_bytes(_SIZE_BYTES) + head)
+        log, magic, stored = self.statement_log, _MAGIC_OF_0_7, sessions.stored(extensions.level)
+        fields = [
+            self.engine,
+            self.store.schema,
+            version,
+            sessions.now,
+            stored,
+            decimal,
+            built_in,
+            log.upgrades,
+        ]
+        fragments: Iterable[bytes] = ()
+        if log.fragments is not None:
+            fields += log.fragment_term, log.fragments.size
+            fragments = log.fragments.chunks(log.fragments.size, FRAGMENT_BYTES)
+        if extensions.level >= Since.STATEMENTS or log.fragments is not None:
+            magic = _MAGIC
+        head = msgspec.msgpack.encode(fields)
+        return self._capture(chain([magic + len(head).to_bytes(_SIZE_BYTES) + head], fragments))
 
-    def capture_state(self, level: int) -> Checkable:
-        return self._capture()
+    def capture_state(self, level: int) -> Checkable | None:
+        return None if self.store.is_provisional else self._capture()
 
-    def _capture(self, head: bytes = b"") -> DatabaseCapture:
+    def _capture(self, head: Iterable[bytes] = ()) -> DatabaseCapture:
         if (failure := self.store.copy.failure) is not None:
             raise CaptureFailed(str(failure)) from failure
-        if self._is_busy:
-            raise CaptureFailed("an upgrade is running, or the database is being compacted")
+        if self._is_busy and not self.statement_log.has_diverged:  # Such a state goes into quarantine.
+            raise CaptureFailed("a long command or an upgrade is running, or the database is being compacted")
         try:
             self.store.copy.give_space_back()  # Another capture may have prevented it after the last batch.
         except DiskFailure as error:
@@ -256,6 +282,7 @@ class SqliteBackend(Backend):
                 f"{code_version}. The cluster has switched and cannot be downgraded: run the newer code"
             )
         check_unedited(label, self.store.schema, head.schema)
+        fragments, database = self._read_fragments(head.fragment_bytes, database)
         copy = self.store.load(database)
         if head.engine != self.engine:
             try:
@@ -268,22 +295,38 @@ class SqliteBackend(Backend):
         copy.give_space_back()
         return DecodedSnapshot(
             Sessions.from_records(head.now, head.sessions),
-            (copy, head.upgrades),
+            (copy, head.upgrades, fragments, head.fragment_term),
             head.version,
             extensions=head.extensions,
             decimal=head.decimal,
         )
 
+    def _read_fragments(self, size: int, chunks: Iterator[bytes]) -> tuple[Spool | None, Iterator[bytes]]:
+        """Return the first bytes of some chunks, and the remaining chunks."""
+        if not size:
+            return None, chunks
+        try:
+            spool = Spool(self.store.directory)
+            for chunk in chunks:
+                missing = size - spool.size
+                spool.append(chunk[:missing])
+                if spool.size == size:
+                    return spool, chain([chunk[missing:]], chunks)
+        except OSError as error:
+            raise disk_failure(self.store.directory or Path("TMPDIR"), error) from error
+        raise IncompatibleCode(f"{self.store.label} cannot read the snapshot: it is incomplete")
+
     def install(self, prepared: DecodedSnapshot, applied_index: int, *, used: bool) -> None:
         self.store.mark_used()
-        copy, self._upgrades = prepared.state
+        log = self.statement_log
+        copy, log.upgrades, log.fragments, log.fragment_term = prepared.state
         self.store.replace(copy)
-        self._is_busy = False
+        self._is_busy = log.has_diverged = False
         self._review_upgrades(prepared.version)
 
     def _review_upgrades(self, reached: int) -> None:
         past = [each for each in upgrades_of(type(self.machine)) if each[0] <= reached]
-        self._upgrades, changed, uncertain = review(self._upgrades, past)
+        self.statement_log.upgrades, changed, uncertain = review(self.statement_log.upgrades, past)
         for version, function in changed:
             self.surprises[function.__name__] = (
                 f"the upgrade {function.__qualname__} was added or edited after the cluster had reached "
@@ -298,8 +341,10 @@ class SqliteBackend(Backend):
             )
 
 
-def _is_switch(command: Command) -> bool:
-    return command.data[1 : 1 + len(_SWITCH_NAME)] == _SWITCH_NAME  # An array's header comes first.
+def _takes_long(command: Command) -> bool:
+    return takes_long(command.data) or command.data.startswith(
+        _SWITCH_NAME, 1
+    )  # An array's header comes first.
 
 
 def _split(chunks: Iterator[bytes]) -> tuple[_Head, Iterator[bytes]]:
@@ -307,7 +352,7 @@ def _split(chunks: Iterator[bytes]) -> tuple[_Head, Iterator[bytes]]:
     data, start = bytearray(), len(_MAGIC) + _SIZE_BYTES
     for chunk in chunks:
         data += chunk
-        if not _MAGIC.startswith(data[: len(_MAGIC)]):
+        if not any(each.startswith(data[: len(each)]) for each in (_MAGIC, _MAGIC_OF_0_7)):
             break
         if len(data) >= (end := start + int.from_bytes(data[len(_MAGIC) : start])):
             head = _decode_head(data[start:end])

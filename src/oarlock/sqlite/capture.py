@@ -11,7 +11,7 @@ import errno
 import os
 import shutil
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import mkdtemp
@@ -43,7 +43,7 @@ class DatabaseCapture:
     omissions = ()
     verified = True
 
-    def __init__(self, source: WorkingCopy, head: bytes = b"") -> None:
+    def __init__(self, source: WorkingCopy, head: Iterable[bytes] = ()) -> None:
         self._source, self._head = source, head
         self._is_closed = False
         with self._reporting(), ExitStack() as held:
@@ -61,7 +61,7 @@ class DatabaseCapture:
         with self._source.write_back, self._copied() as path:
             self._source.check_write_back()  # This follows the copying, to cover every page that it has read.
             check_pages(path)
-            yield self._head
+            yield from self._head
             with path.open("r+b") as file:
                 while chunk := file.read(_CHUNK_BYTES):
                     self._check_progress(path, min(self.disk_bytes / 8, WAL_BYTES))

@@ -141,14 +141,16 @@ class Connection:
         else:
             self.run("pragma query_only = on")
 
-    def run(self, sql: str) -> list[Any]:
-        """Run a statement of Oarlock's own, and return its rows."""
+    def run(self, sql: str, tolerates: int = sqlite3.SQLITE_OK) -> list[Any]:
+        """Run a statement of Oarlock's own, and return its rows; none after an error that it `tolerates`."""
         self._rules.is_suspended = True
         try:
             # The authorizer does not see cached statements. The comment keeps the application's own COMMIT
             # from finding this one in the cache.
             return self._own_cursor.execute(f"{sql} -- oarlock").fetchall()
         except (sqlite3.Error, MemoryError) as error:
+            if code_of(error) == tolerates:
+                return []
             self._examine(error)
             raise
         finally:
@@ -199,7 +201,7 @@ class Connection:
         with closing(cursor):  # After an error, its traceback would keep the statement running.
             return self._fetch(cursor.fetchall)
 
-    def _start(self, statement: Statement, parameters: Any) -> sqlite3.Cursor:
+    def _prepare(self, statement: Statement, parameters: Any) -> None:
         if statement.has_named_parameters and not isinstance(parameters, dict):  # Only Python 3.14 checks it.
             raise UsageError("give named parameters as a dict, or write ? for each of them")
         if statement.changes_schema:
@@ -208,6 +210,9 @@ class Connection:
             self._is_interrupted = True
         self.check()
         self._rules.error = None
+
+    def _start(self, statement: Statement, parameters: Any) -> sqlite3.Cursor:
+        self._prepare(statement, parameters)
         try:
             cursor = self.raw.execute(statement.sql, parameters)
         except (sqlite3.Error, MemoryError) as error:

@@ -12,6 +12,11 @@ from oarlock.errors import UsageError
 from oarlock.sqlite.schema import find_tokens
 
 _CACHED_STATEMENTS = 256
+_NEVER_WRITE = {
+    *("", "select", "values", "explain", "pragma"),
+    *("begin", "commit", "end", "rollback", "savepoint", "release", "attach", "detach", "vacuum", "analyze"),
+}
+"""The first words of the statements that only read, and of those that are refused."""
 _NAMED_PARAMETER = re.compile(r"[:@]|(?<![\w$])\$")
 _TEXT_WITH_BOOLEAN_DEFAULT = re.compile(
     r"alter .* add (?:column )?+\S+ \w*(?:text|char|clob).* default [( ]*(?:true|false)\b"
@@ -34,11 +39,14 @@ class Statement:
     has_named_parameters: bool
     verb: str
     """The first word, in lower case."""
+    may_write: bool
+    evaluates_definitions: bool
+    """Whether it computes an index, or a new column's constraints, for the existing rows."""
 
 
 @lru_cache(_CACHED_STATEMENTS)
 def examine(sql: str) -> Statement:
-    tokens = find_tokens(sql)
+    tokens = find_tokens(sql := str.__str__(sql))
     words = [each[0].lower() for each in tokens] or [""]
     changes_schema, rolls_back = words[0] in ("create", "alter", "drop"), False
     for place, word in enumerate(() if changes_schema else words):
@@ -50,7 +58,23 @@ def examine(sql: str) -> Statement:
         raise UsageError("a new text column cannot default to TRUE or FALSE: make it an integer column")
     has_names = any(_NAMED_PARAMETER.match(sql, each.start()) for each in tokens)
     needs_own = changes_schema and ("deferred" in words or "rollback" in words)
-    return Statement(sql, rolls_back, changes_schema, needs_own, "returning" in words, has_names, words[0])
+    return Statement(
+        sql,
+        rolls_back,
+        changes_schema,
+        needs_own,
+        "returning" in words,
+        has_names,
+        words[0],
+        may_write=_may_write(words),
+        evaluates_definitions=words[0] in ("alter", "reindex") or (changes_schema and "index" in words[1:3]),
+    )
+
+
+def _may_write(words: list[str]) -> bool:
+    if words[0] == "with":
+        return not {"into", "update", "delete"}.isdisjoint(words)
+    return words[0] not in _NEVER_WRITE
 
 
 def dropped_by(sql: str) -> tuple[str, str]:
@@ -78,7 +102,8 @@ def plain_parameters(parameters: Any) -> Sequence[Any] | dict[str, Any]:
     if isinstance(parameters, (tuple, list, Sequence)):
         return [*map(_plain, parameters)]
     if isinstance(parameters, Mapping):
-        return {name: _plain(each) for name, each in parameters.items()}
+        plain = {name: _plain(each) for name, each in parameters.items()}
+        return {str.__str__(name): each for name, each in plain.items() if isinstance(name, str)}
     raise UsageError(f"give the parameters as a tuple or a dict, not as {type(parameters).__name__}")
 
 

@@ -33,6 +33,7 @@ class Store:
         existing: The working copy, if it has been created.
         pinned: The connections of slow queries, by their thread.
         is_used: Whether a command, an upgrade or a snapshot may have changed the initial state.
+        is_provisional: Whether the initial rows have times or random values, which the leader's will replace.
         reverses_rows: Whether commands get rows in the opposite order where SQL promises none.
     """
 
@@ -40,8 +41,8 @@ class Store:
         self.label, self.schema = label, schema
         self.existing: WorkingCopy | None = None
         self.pinned: dict[int, Connection] = {}
-        self.is_used = self.reverses_rows = self._is_closed = self._has_member = False
-        self._directory: Path | None = None
+        self.is_used = self.reverses_rows = self._is_closed = self._has_member = self.is_provisional = False
+        self.directory: Path | None = None
 
     @property
     def copy(self) -> WorkingCopy:
@@ -68,7 +69,7 @@ class Store:
         self._has_member = True
         self.replace(None)
         if data_dir is not None:
-            self._directory = directory = data_dir / _DIRECTORY
+            self.directory = directory = data_dir / _DIRECTORY
             try:
                 directory.mkdir(exist_ok=True)
                 for abandoned in directory.glob(f"{PREFIX}*"):
@@ -83,8 +84,8 @@ class Store:
 
     def mark_used(self) -> None:
         """Record the schema, which can be corrected until data depends on it."""
-        if self._directory is not None and not self.is_used:
-            path = self._directory / _SCHEMA
+        if self.directory is not None and not self.is_used:
+            path = self.directory / _SCHEMA
             try:
                 if not path.exists():
                     _write_durably(path, self.schema.encode())
@@ -115,32 +116,33 @@ class Store:
                 f"{self.label} needs SQLite 3.37 or later, but this Python has {sqlite3.sqlite_version}"
             )
         try:
-            copy = WorkingCopy(self._directory, fill, has_member=self._has_member)
+            copy = WorkingCopy(self.directory, fill, has_member=self._has_member)
         except (OSError, sqlite3.Error) as error:
-            raise disk_failure(self._directory or Path("TMPDIR"), error) from error
+            raise disk_failure(self.directory or Path("TMPDIR"), error) from error
         if self.reverses_rows:
             copy.reverse_unordered_rows()
         return copy
 
     def _create_initial(self) -> WorkingCopy:
         copy = self.load(())
-
-        def create() -> None:
-            for statement in statements_in(self.schema):
-                copy.execute(statement, ())
-
         try:
-            copy.migrate(create)
+            copy.writer.allow_chance(True)
+            copy.migrate(partial(self.run_schema, copy))
         except (sqlite3.Error, UsageError) as error:
             copy.close()
             raise UsageError(f"{self.label}.schema is invalid: {error}") from None
+        self.is_provisional = copy.writer.chance.has_drawn
         return copy
+
+    def run_schema(self, copy: WorkingCopy) -> None:
+        for statement in statements_in(self.schema):
+            copy.execute(statement, ())
 
     def replace(self, copy: WorkingCopy | None) -> None:
         """Delete the working copy, and continue with another one, or with the initial state."""
         if self.existing is not None and self.existing is not copy:
             self.existing.close()
-        self.existing = copy
+        self.existing, self.is_provisional = copy, False
 
     def close(self) -> None:
         self._is_closed = True

@@ -3,8 +3,9 @@
 Commands and queries have a connection each. The database is in WAL mode, so queries can see the old state
 while a thread migrates it, and a capture can keep one state while commands continue.
 
-A commit costs as much as the rest of a small command, so a batch is one transaction with a savepoint for each
-command. Members have different batches. A savepoint differs from a transaction in three ways, each excluded:
+A commit costs as much as the rest of a small command, so a batch is one transaction. Members have different
+batches, which makes no difference to logged statements. In the entries that every member runs by itself, each
+command is a savepoint. That differs from a transaction in three ways, each excluded:
 
 - It checks no deferred foreign keys. A schema with the word DEFERRED gets a transaction for each command.
 - ROLLBACK goes beyond it. The same holds for a schema with that word, and `statements` rewrites OR ROLLBACK.
@@ -26,6 +27,7 @@ from typing import Any, TypeVar
 from oarlock.errors import DiskFailure, UsageError
 from oarlock.machine.backends.base import Pin
 from oarlock.sqlite.connection import ROWID_TOO_HIGH, Connection, Cursor, code_of, disk_failure
+from oarlock.sqlite.deferred_keys import DeferredKeys
 from oarlock.sqlite.epilogues import RESET, Epilogues
 from oarlock.sqlite.migrations import rebuild_computed_indexes, run_upgrade
 from oarlock.sqlite.resources import Resources
@@ -34,6 +36,7 @@ from oarlock.sqlite.schema import tables_of
 from oarlock.sqlite.space import WAL_BYTES, Space
 from oarlock.sqlite.statements import examine
 from oarlock.sqlite.write_back import WriteBack
+from oarlock.sqlite.writer import Writer
 
 T = TypeVar("T")
 
@@ -54,6 +57,7 @@ class WorkingCopy:
         has_member: Whether a member will close it. Otherwise, it is also deleted when the process exits.
 
     Attributes:
+        writing: The lock that the user of `writer` holds.
         holds: The connections of captures, which keep an old state.
         slow_queries: The queries in threads, which do the same.
         failure: The local error after which the rows cannot be trusted.
@@ -66,19 +70,22 @@ class WorkingCopy:
         self.holds: set[object] = set()
         self.slow_queries: set[Pin] = set()
         self._has_checkpoints: bool | None = None
-        self._writing, self._reading = threading.Lock(), threading.RLock()
+        self.writing, self._reading = threading.Lock(), threading.RLock()
         self._writing_thread: int | None = None
         self._reading_thread: int | None = None
         self._is_batch = self._may_share = self._is_reset = False
         self._epilogues = Epilogues([])
+        self._deferred_keys: DeferredKeys | None = None
         with ExitStack() as opened:
             self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), "state.db")
-            opened.callback(shutil.rmtree, self.path.parent, ignore_errors=True)
+            self.directory = self.path.parent
+            opened.callback(shutil.rmtree, self.directory, ignore_errors=True)
+            self._opened_later = opened.enter_context(ExitStack())
             self.write_back = opened.enter_context(WriteBack())
             self.path.touch()
             self.write_back.watch(self.path)
             fill(self.path)
-            self._writer = writer = Connection(self.path, writes=True)
+            self.writer = writer = Writer(self.path)
             opened.callback(writer.close)
             writer.run("pragma auto_vacuum = incremental")  # An existing file without it ignores this.
             if writer.run("pragma journal_mode = wal") != [("wal",)]:
@@ -99,7 +106,7 @@ class WorkingCopy:
 
     @property
     def failure(self) -> DiskFailure | None:
-        return self._writer.failure
+        return self.writer.failure
 
     @property
     def is_writing(self) -> bool:
@@ -112,19 +119,19 @@ class WorkingCopy:
         return self._reading_thread == threading.get_ident()
 
     @property
-    def _is_held(self) -> bool:
+    def is_held(self) -> bool:
         """Whether an old state is being read, so that a checkpoint would only waste time."""
         return bool(self.holds or self.slow_queries)
 
     def reverse_unordered_rows(self) -> None:
-        self._writer.run("pragma reverse_unordered_selects = on")
+        self.writer.run("pragma reverse_unordered_selects = on")
 
     def close(self) -> None:
         self._stop_slow_queries()
         if self._writing_thread is not None:
-            self._writer.failure = DiskFailure(f"{self.path}: the database was closed during a migration")
-            self._writer.raw.interrupt()
-        with self._writing, self._reading:
+            self.writer.failure = DiskFailure(f"{self.path}: the database was closed during a migration")
+            self.writer.raw.interrupt()
+        with self.writing, self._reading:
             self._resources.release()
 
     def check_write_back(self) -> None:
@@ -132,31 +139,42 @@ class WorkingCopy:
         try:
             self.write_back.check()
         except OSError as error:
-            self._writer.failure = self.failure or disk_failure(self.path, error)
+            self.writer.failure = self.failure or disk_failure(self.path, error)
             raise
 
     def give_space_back(self) -> None:
         """Shrink the files, unless something still reads an old state. Blocks."""
-        if self.failure is None and not self._writer.raw.in_transaction:
-            with self._writing:
-                if not self._is_held:
+        with self._unless_writing() as is_idle:
+            if is_idle:
+                if not self.is_held:
                     self.space.give_back()
                 elif self.space.is_wal_filling_disk():
                     self._stop_slow_queries()
                 self.space.adapt_to_disk()
 
+    @contextmanager
+    def _unless_writing(self) -> Iterator[bool]:
+        """Yield whether the writer can be used between transactions. A slow command may have it for long."""
+        if not self.writing.acquire(blocking=False):
+            yield False
+            return
+        try:
+            yield self.failure is None and not self.writer.raw.in_transaction
+        finally:
+            self.writing.release()
+
     # ---- Statements and queries
 
     def execute(self, sql: str, parameters: Any) -> Cursor:
         if self._writing_thread == (thread := threading.get_ident()):
-            return self._writer.execute(sql, parameters)
+            return self.writer.execute(sql, parameters)
         if self._reading_thread == thread:
             return self._reader.execute(sql, parameters)
         return self.read(lambda: self._reader.execute(sql, parameters, at_once=True))
 
     def executemany(self, sql: str, rows: Iterable[Any]) -> Cursor:
         if self.is_writing:
-            return self._writer.executemany(sql, rows)
+            return self.writer.executemany(sql, rows)
         return self.read(lambda: self._reader.executemany(sql, rows))
 
     def read(self, query: Callable[[], T]) -> T:
@@ -178,8 +196,8 @@ class WorkingCopy:
         """Return whether another one may begin. If they always overlapped, the WAL would grow for ever."""
         if self.slow_queries:
             return not self.space.is_wal_long()
-        if self.failure is None and not self.holds:
-            with self._writing:
+        with self._unless_writing() as is_idle:
+            if is_idle and not self.holds:
                 self.space.give_back()
         return True
 
@@ -193,7 +211,7 @@ class WorkingCopy:
         if failure is not None:
             # A query that only lacks the room for a sort must not stop each member on which it is retried.
             if code_of(failure.__cause__ or failure) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_IOERR):
-                self._writer.failure = failure
+                self.writer.failure = failure
             raise failure
 
     # ---- Transactions
@@ -206,8 +224,8 @@ class WorkingCopy:
             yield
         finally:
             self._is_batch = False
-            if self.failure is None and self._writer.raw.in_transaction:
-                self._writer.run("commit")
+            if self.failure is None and self.writer.raw.in_transaction:
+                self.writer.run("commit")
         if self.failure is not None:  # Another thread has found it, and the batch may lack its commit.
             raise self.failure
 
@@ -215,17 +233,52 @@ class WorkingCopy:
         """Call a command. An exception undoes it, and no other command."""
         if self.is_writing:
             return self._in_savepoint("nested", method, arguments)
-        writer = self._writer
-        with self._writing:
+        writer = self.writer
+        with self.writing:
             if writer.may_have_new_schema or not (self._is_batch and writer.raw.in_transaction):
-                self._prepare_for_transaction(allows_checkpoints=not self._is_held)
+                self.prepare_for_transaction(allows_checkpoints=not self.is_held)
                 if not (self._is_batch and self._may_share):
                     return self._in_transaction(method, arguments)
                 writer.run("begin")
             return self._in_shared_transaction(method, arguments)
 
-    def _prepare_for_transaction(self, *, allows_checkpoints: bool) -> None:
-        writer = self._writer
+    def replay(self, statements: Callable[[], T], *, migrates: bool) -> T:
+        """Run the logged statements of one transaction. After an exception, the state is undefined."""
+        writer = self.writer
+        with self.writing:
+            writer.allow_chance(True)
+            if not writer.raw.in_transaction:
+                self.prepare_for_transaction(allows_checkpoints=not (self.is_held or migrates))
+                if migrates:
+                    self.set_migrating(True)
+                writer.run("begin")
+            try:
+                if not self._is_reset:
+                    writer.run(RESET)
+                self._is_reset = False
+                result = statements()
+                if not (self._is_batch and self._may_share):
+                    writer.run("commit")
+                return result
+            except BaseException:
+                if writer.raw.in_transaction:
+                    writer.run("rollback")
+                raise
+            finally:
+                if migrates:
+                    self.set_migrating(False)
+
+    def deferred_keys(self) -> DeferredKeys | None:
+        """Return what checks the deferred foreign keys, if the schema may have any."""
+        if self._may_share:
+            return None
+        if self._deferred_keys is None:
+            self._deferred_keys = DeferredKeys(self.writer, self.directory / "locked.db")
+            self._opened_later.callback(self._deferred_keys.close)
+        return self._deferred_keys
+
+    def prepare_for_transaction(self, *, allows_checkpoints: bool) -> None:
+        writer = self.writer
         writer.doom = ""
         writer.check()
         if allows_checkpoints != self._has_checkpoints:
@@ -240,10 +293,10 @@ class WorkingCopy:
             writer.may_have_new_schema = False
 
     def _in_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
-        writer = self._writer
+        writer = self.writer
         writer.run("begin")
         try:
-            result = self._run_command(method, arguments)
+            result = self.run_command(method, arguments)
             writer.run("commit")
             return result
         finally:
@@ -251,17 +304,17 @@ class WorkingCopy:
                 writer.run("rollback")
 
     def _in_shared_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
-        writer = self._writer
+        writer = self.writer
         writer.doom = ""
         try:
-            return self._in_savepoint("command", lambda: self._run_command(method, arguments), ())
+            return self._in_savepoint("command", lambda: self.run_command(method, arguments), ())
         except BaseException as error:
             if not writer.raw.in_transaction:  # SQLite has undone the earlier commands, too.
                 writer.failure = writer.failure or disk_failure(self.path, error)
             raise
 
-    def _run_command(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
-        writer = self._writer
+    def run_command(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
+        writer = self.writer
         if not self._is_reset:
             writer.run(RESET)
         writer.written.reset()
@@ -285,18 +338,18 @@ class WorkingCopy:
         return result
 
     def _in_savepoint(self, name: str, method: Callable[..., T], arguments: Sequence[Any]) -> T:
-        writer = self._writer
+        writer = self.writer
         writer.check()
-        writer.run(f"savepoint {name}")
+        writer.run_logged(f"savepoint {name}")
         try:
             return method(*arguments)
         except BaseException:
             if writer.raw.in_transaction:
-                writer.run(f"rollback to {name}")
+                writer.run_logged(f"rollback to {name}")
             raise
         finally:
             if writer.raw.in_transaction:
-                writer.run(f"release {name}")
+                writer.run_logged(f"release {name}")
 
     # ---- Migrations
 
@@ -313,28 +366,30 @@ class WorkingCopy:
                     self._reader.run("rollback")
 
     def migrate(self, upgrade: Callable[[], object]) -> None:
-        """Run an upgrade in a transaction, at whose end the foreign keys are checked. Blocks.
+        """Run an upgrade in a transaction, at whose end the foreign keys are checked. Blocks."""
+        with self.writing:
+            self.prepare_for_transaction(allows_checkpoints=False)
+            self.set_migrating(True)
+            try:
+                self._in_transaction(run_upgrade, (self.writer, upgrade))
+            finally:
+                self.set_migrating(False)
+
+    def set_migrating(self, is_migrating: bool) -> None:
+        """Begin or end an upgrade, between transactions.
 
         Most changes of a column need a new table. If foreign keys were on, dropping the old table would
         silently delete all rows that refer to it with ON DELETE CASCADE.
         """
-        writer = self._writer
-        with self._writing:
-            self._prepare_for_transaction(allows_checkpoints=False)
-            writer.run("pragma foreign_keys = off")
-            writer.is_migrating = True
-            try:
-                self._in_transaction(run_upgrade, (writer, upgrade))
-            finally:
-                writer.is_migrating = False
-                writer.run("pragma foreign_keys = on")
+        self.writer.is_migrating = is_migrating
+        self.writer.run(f"pragma foreign_keys = {'off' if is_migrating else 'on'}")
 
     def adopt_from_other_sqlite(self) -> None:
         """Prepare a database that another version has written. Blocks. Raises `sqlite3.Error`."""
-        rebuild_computed_indexes(self._writer)
+        rebuild_computed_indexes(self.writer)
 
     def checkpoint(self) -> None:
         """Move the changes from SQLite's WAL into the database, so that no command has to. Blocks."""
-        with self._writing:
-            self._writer.run("pragma main.wal_checkpoint(passive)")
+        with self.writing:
+            self.writer.run("pragma main.wal_checkpoint(passive)")
         self.give_space_back()

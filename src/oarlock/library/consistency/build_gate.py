@@ -1,4 +1,7 @@
-"""`BuildGate`: keeps a member from applying the entries that are for another build."""
+"""`BuildGate`: keeps a member from applying the entries that are for another build.
+
+Logged statements are for every build. A member that applies them always has a state of its own.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +22,8 @@ from oarlock.machine.built_in.tenure import (
     runs_application,
     stamped,
 )
+from oarlock.machine.executed.entries import EXECUTED_PREFIX, Subject, decode_executed
+from oarlock.machine.executed.executor import number_in
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.raft.types import Entry, EntryKind
@@ -105,16 +110,42 @@ class BuildGate:
     def has_own_state(self) -> bool:
         """Whether this member's build was in force with its present state."""
         is_complete = self._adapter.applied_index >= self.accepted_at and not self.is_rehearsing
-        return self.custody.is_native and is_complete and not self._has_only_loaded()
+        return self._is_native and is_complete and not self._has_only_loaded()
+
+    @property
+    def _is_native(self) -> bool:
+        return self.custody.is_native or self.logs_statements
+
+    @property
+    def logs_statements(self) -> bool:
+        """Whether this member applies statements, and so needs no snapshot for a switch."""
+        return self._adapter.logs_statements and not self.unreadable
+
+    @property
+    def upgrade_failure(self) -> str:
+        """Why this build's upgrades have failed, in a rehearsal or after it; otherwise ""."""
+        executor = self._adapter.executor
+        if self.version >= self._adapter.code_version:
+            return ""  # Another member has succeeded, so the cause was local, and the state may well work.
+        return self.failed_upgrade or (executor.failed_upgrade if executor and self.is_unmigrated else "")
+
+    def is_fit_to_lead(self) -> bool:
+        """Whether this member could run the commands of a database."""
+        is_too_old = self._adapter.version > self._adapter.code_version
+        return self.is_in_force and not (is_too_old or self.upgrade_failure)
 
     @property
     def due(self) -> int:
         """The index that this member's snapshot has to reach: see `Custody.due`."""
+        if self.logs_statements:
+            return max(self._adapter.converted_at, self.accepted_at)
         return 0 if self._has_only_loaded() else self.custody.due
 
     def _has_only_loaded(self) -> bool:
         """Whether the state is that of an earlier version's snapshot, which a rollback may still need."""
         adapter = self._adapter
+        if self.logs_statements:
+            return False
         if not (self.is_unmigrated and adapter.replaced_at) or self.accepted_at or self.is_manual:
             return False
         last_run = adapter.last_run.copy()  # A worker thread may be applying commands.
@@ -139,16 +170,15 @@ class BuildGate:
         count = 0 if self.unreadable else self._count_admitted(entries)
         if not count:
             self.on_change()
-        elif not self.custody.is_native:
+        elif not self._is_native:
             self._add_to_backlog(entries[:count])
         return count
 
     def _count_admitted(self, entries: Sequence[Entry]) -> int:
-        tenure, is_in_force = self.tenure, self.is_in_force
+        tenure, takes_commands = self.tenure, self.is_in_force or self.logs_statements
         for place, entry in enumerate(entries):
             if entry.data.startswith(BEGIN_TENURE_PREFIX, TAG_BYTES) and (new := _successor(tenure, entry)):
-                build = Build(self.own.name) if entry.index <= self.inherited_at else self.own
-                if rules.may_enter(build, tenure, new) or entry.index <= self.accepted_at:
+                if self._may_enter(new, entry.index):
                     return place + 1  # The next entries are judged by the new tenure.
                 self.awaits = new
                 return place
@@ -157,7 +187,7 @@ class BuildGate:
                     self._held_version = version = _version_in(tenure, entry)
                     self.lose_state(NewerVersion(f"the state was migrated to version {version}"))
                 return place
-            if not is_in_force and entry.kind is EntryKind.COMMAND and entry.index > self.accepted_at:
+            if not takes_commands and entry.kind is EntryKind.COMMAND and entry.index > self.accepted_at:
                 call = call_in(entry.data[TAG_BYTES:])
                 if (
                     call
@@ -169,6 +199,12 @@ class BuildGate:
                         return place
                     self.custody = rules.Custody(due=entry.index)
         return len(entries)
+
+    def _may_enter(self, following: Tenure, index: int) -> bool:
+        if self.logs_statements and not following.accepted_by:
+            return True
+        build = Build(self.own.name) if index <= self.inherited_at else self.own
+        return rules.may_enter(build, self.tenure, following) or index <= self.accepted_at
 
     def _is_too_new(self, entry: Entry) -> bool:
         """Whether an entry from before the first tenure switches to a version that this build lacks."""
@@ -247,8 +283,12 @@ def _successor(tenure: Tenure, entry: Entry) -> Tenure | None:
 
 def _version_in(tenure: Tenure, entry: Entry) -> int:
     """Return the version to which an entry switches, or 0."""
+    if entry.kind is EntryKind.COMMAND and entry.data.startswith(EXECUTED_PREFIX, TAG_BYTES):
+        executed = decode_executed(entry.data[TAG_BYTES:])
+        has_switched = executed.subject is Subject.UPGRADES and executed.failed is None
+        return number_in(decode_call(executed.call)) if has_switched else 0
     # The header of an array precedes the name.
     if entry.kind is not EntryKind.COMMAND or not entry.data.startswith(_SWITCH_NAME, TAG_BYTES + 1):
         return 0
     call = decode_call(entry.data[TAG_BYTES:])
-    return 0 if tenure.voids(call.tenure) else msgspec.msgpack.decode(call.arguments[0], type=int)
+    return 0 if tenure.voids(call.tenure) else number_in(call)

@@ -91,6 +91,9 @@ class CheckedMachine:
         self.gate = BuildGate(adapter, identity, self._may_refuse_replay, self._last_recorded)
         if build is not None:
             adapter.may_execute = self.gate.may_execute
+        self.executor = adapter.executor
+        if self.executor is not None:
+            self.executor.is_fit = self.gate.is_fit_to_lead
         self.files: ChecksumFiles | None = None
         self.archive: Archive | None = None
         self.age_of: Callable[[Command], float | None] = lambda command: None
@@ -111,6 +114,7 @@ class CheckedMachine:
         self._outside_state = OutsideState(adapter)
         self.replay = ReplayCheck(adapter, RecordedChecksums())
         self.omissions: Sequence[str] = ()
+        self._warn_later: Callable[[], None] = lambda: None
         self._reported: set[str] = set()
         self._previous_sources = self._majority_sources = 0
         """The `Code.sources` that this member ran before, and that a majority of the members runs."""
@@ -130,6 +134,8 @@ class CheckedMachine:
     @property
     def executed_index(self) -> int:
         """The index of the application's latest command that this process has executed, or 0."""
+        if self.adapter.logs_statements:
+            return self.adapter.converted_at
         last_run = self.adapter.last_run.copy()  # A worker thread may be applying commands.
         return max(
             (last_run[name] for name in last_run if not name.startswith((BUILT_IN, SWITCH))), default=0
@@ -153,9 +159,9 @@ class CheckedMachine:
 
     @property
     def is_verified(self) -> bool:
-        """Whether the replay has ended, and this member executes commands."""
+        """Whether the replay has ended, and this member applies commands."""
         has_replayed = self.applied_index >= self.replay.last and not self._is_verifying
-        executes = self.gate.is_in_force and not self.gate.is_unmigrated
+        executes = self.gate.logs_statements or (self.gate.is_in_force and not self.gate.is_unmigrated)
         return has_replayed and self.halted() is None and executes
 
     def _last_recorded(self) -> int:
@@ -178,9 +184,16 @@ class CheckedMachine:
         if self.applied_index and not self._has_run_before:
             self._warn_of_edits(code, f"differs from that on {member}")
 
+    def note_level(self) -> None:
+        """Give the warnings that depend on the feature level, once that is known."""
+        self._warn_later()
+
     def _warn_of_edits(self, other: Code, how: str) -> None:
         edited = self.code.edited(other)
-        if not (edited and self.warns_of_edits):
+        if not (edited and self.warns_of_edits) or self.adapter.logs_statements:
+            return
+        if self.executor is not None and not self.adapter.extensions.level:
+            self._warn_later = partial(self._warn_of_edits, other, how)
             return
         self.warns_of_edits = False
         names = ", ".join(f"{self.adapter.commands.label}.{name}" for name in edited[:NAMES_MAX])

@@ -28,6 +28,10 @@ class ChecksumRequest(msgspec.Struct, frozen=True, tag="compare"):
     index: int
 
 
+class ComparisonWanted(msgspec.Struct, frozen=True, tag="compare soon"):
+    """Asks the leader for an early `ChecksumRequest`."""
+
+
 class Deployed(msgspec.Struct, frozen=True):
     """What a member knows about the latest deployment or rollback."""
 
@@ -60,4 +64,4 @@ class Suspect(msgspec.Struct, frozen=True, tag="suspect"):
     """An out-of-band message that a member repeats while its own state is suspect or wrong."""
 
 
-Message = ResultChecksums | ChecksumRequest | StateChecksums | Suspect
+Message = ResultChecksums | ChecksumRequest | StateChecksums | Suspect | ComparisonWanted

@@ -10,6 +10,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine import Command
+from oarlock.machine.executed.entries import EXECUTED_PREFIX, decode_executed
 from oarlock.machine.values.calls import Call, decode_call
 
 _shortened = reprlib.Repr()
@@ -19,7 +20,7 @@ _shortened.maxstring = _shortened.maxother = 60
 def call_in(data: bytes) -> Call | None:
     """Return the call that a command encodes; None if it belongs to the key-value store, or is invalid."""
     try:
-        return decode_call(data)
+        return decode_call(decode_executed(data).call if data.startswith(EXECUTED_PREFIX) else data)
     except DECODE_ERRORS:
         return None
 

@@ -266,7 +266,7 @@ class Rerun:
         """Raise `IncompatibleCode` unless the state that was reached is known to be the member's."""
         check, index = self._checked.replay, self.position.index
         first, names = check.equal_at + 1, check.ran()
-        if self._is_built_in or first > index or not (names or first == 1):
+        if self._is_built_in or check.needs_no_code or first > index or not (names or first == 1):
             return
         entries = f"the entries from index {first} to {index}"
         codes = self._recorded.codes_from(first)

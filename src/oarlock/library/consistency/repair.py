@@ -101,7 +101,7 @@ class Repair:
         self._offers.clear()
         while runtime.halted is not None:
             try:
-                await self._quarantine_within_limit()
+                await self.quarantine_within_limit()
                 break
             except (OarlockError, OSError) as error:
                 runtime.halt(OarlockError(f"{why}. Waiting, because quarantine failed: {error}"))
@@ -154,7 +154,8 @@ class Repair:
         send(self._runtime, SnapshotRequest(self._trial.after), [source])
         return False
 
-    async def _quarantine_within_limit(self) -> None:
+    async def quarantine_within_limit(self) -> None:
+        """Save the state before it is replaced. Raises `OarlockError` or `OSError`."""
         is_full = self._directory is not None and len(await asyncio.to_thread(self.quarantined)) >= KEPT_MAX
         if is_full and not self._deployment.allows_extra_repair:
             raise OarlockError(

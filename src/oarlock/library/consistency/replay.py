@@ -16,6 +16,7 @@ from oarlock.library.consistency.points import index_of, parse_point
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.tenure import stamped
+from oarlock.machine.executed.executor import as_logged
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import encode_switch
 from oarlock.raft.types import NO_SNAPSHOT
@@ -117,12 +118,13 @@ def _is_one_run(past: Past) -> bool:
 
 
 def _run_upgrades(adapter: MachineAdapter) -> None:
-    index, wanted = adapter.applied_index + 1, adapter.code_version
+    wanted = adapter.code_version
     if adapter.version >= wanted:
         return
     # In data with a build, a switch without the stamp of the last tenure would be void.
     _, switch = stamped(decode_call(encode_switch(wanted)), adapter.extensions.tenure.stamp)
-    [outcome] = apply_inline(adapter, [Command(index, 0, switch)], index)
+    for index, data in enumerate(as_logged(adapter, switch, 0), adapter.applied_index + 1):
+        [outcome] = apply_inline(adapter, [Command(index, 0, data)], index)
     if adapter.version != wanted:
         raise IncompatibleCode(f"the upgrades to version {wanted} have not run: {outcome}")
 

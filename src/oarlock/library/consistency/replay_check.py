@@ -13,6 +13,8 @@ the previous run has recorded: a checksum of each result, checksums of the state
 
 Unchanged code is never refused, because no other code would do better. Nor is a canary that returns to the
 majority's code: see `RecordedChecksums.canary_of`.
+
+Logged statements do not depend on the code. Their replay is only verified with another version of SQLite.
 """
 
 from __future__ import annotations
@@ -98,7 +100,7 @@ class ReplayCheck:
 
     def check_meaning(self, commands: Sequence[Command]) -> None:
         """Refuse the calls of the previous code that this code would decode differently."""
-        for command in commands if self._reshaped else ():
+        for command in commands if self._reshaped and not self._adapter.logs_statements else ():
             try:
                 call = decode_call(command.data)
                 ours, theirs, shape = self._reshaped[call.name]
@@ -135,7 +137,9 @@ class ReplayCheck:
     def reached(self) -> None:
         index = self._adapter.applied_index
         expected = self._states.pop(index, None)
-        if expected is not None and (self._seconds <= _STATE_SECONDS or not self._states):
+        if self.is_certain:
+            self.restart()
+        elif expected is not None and (self._seconds <= _STATE_SECONDS or not self._states):
             self._check_state(expected)
         if index < self.last:
             return
@@ -154,8 +158,25 @@ class ReplayCheck:
             ):
                 self._differs(text)
             self._report(text)  # The previous code cannot write the snapshot that a refusal would ask for.
-        else:
+        elif not self.needs_no_code:
             self._warn_of_other_python()
+        elif self._adapter.changed_at > self.equal_at:
+            _log.warning(
+                "the entries from index %d to %d were applied with another SQLite, and no checksum shows "
+                "that %s computes the same values. Write a snapshot before you change a member's SQLite",
+                *(self.equal_at + 1, index, self._adapter.backend.engine),
+            )
+
+    @property
+    def needs_no_code(self) -> bool:
+        """Whether only logged statements have changed the state since it was last known to be right."""
+        return self._adapter.logs_statements and self._adapter.converted_at <= self.equal_at
+
+    @property
+    def is_certain(self) -> bool:
+        """Whether, in addition, they have run on the same SQLite before."""
+        is_same = self._earlier is None or self._earlier.python.endswith(self._adapter.backend.engine)
+        return self.needs_no_code and is_same
 
     def _warn_of_other_python(self) -> None:
         """Say so if a command may have been edited, but its bytecode cannot show that."""
@@ -243,6 +264,12 @@ class ReplayCheck:
         if self._earlier is not None and self._earlier.python != self._code.python:
             cause += f"; it ran on {self._earlier.python}, and now runs on {self._code.python}"
         first = "start the previous code and stop it cleanly, which writes a snapshot"
+        if self.needs_no_code:
+            return (
+                "SQLite has changed. To keep what was acknowledged, start the member with the previous "
+                "SQLite, call `snapshot()`, and stop it. To accept the new outcome instead, remove "
+                f"{self._directory}"
+            )
         if not self._adapter.can_snapshot:
             first = "annotate the attributes in the body of the previous class, run it, and stop it cleanly"
         elif not self._adapter.snapshots_enabled:

@@ -36,6 +36,7 @@ from oarlock.library.consistency import replica_rules as rules
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_messages import (
     ChecksumRequest,
+    ComparisonWanted,
     Message,
     ResultChecksums,
     StateChecksums,
@@ -93,6 +94,12 @@ _KEPT = 8
 """How many recent checksums are kept: messages per member for results, and log indexes for the state."""
 _REPORTS_MAX = 20
 """Maximum number of commands for which a mismatch is logged."""
+_DETERMINISM = (
+    "Commands must be deterministic: a command must not depend on the time, on random numbers, on the order "
+    "of sets or on its machine, and its code may only change with a new build= or with "
+    "oarlock.machine_version()"
+)
+_SAME_SQLITE = "They have run the same statements: check their disks, and that they have the same SQLite"
 
 
 _Capturing = asyncio.Task[tuple[Checkable | None, float]]
@@ -154,6 +161,8 @@ class ReplicaCheck:
         self._latest_of: dict[NodeId, StateChecksums] = {}
         self._equal_at = 0
         """The latest index at which all running members had the same state."""
+        self._unanimous_at = 0
+        """The same for all members, including learners and those that are down."""
         self._wanted = 0
         """The index at which the state is to be captured, or 0."""
         self._captured: asyncio.Queue[tuple[int, int, Checkable | _Capturing, StateSums]] = asyncio.Queue()
@@ -277,6 +286,8 @@ class ReplicaCheck:
             self._capture_at(message.index)
         elif isinstance(message, StateChecksums):
             self._add_state(sender, message)
+        elif isinstance(message, ComparisonWanted):
+            self._urgent = True
         elif isinstance(message, Suspect):
             self._suspect_until[sender] = self._clock() + _SUSPECT_INTERVALS * INTERVAL
         elif len(message.sums) <= SUM_BYTES * REMEMBERED:
@@ -330,6 +341,17 @@ class ReplicaCheck:
         return _VERDICT_ROUNDS * (STATE_INTERVAL + _URGENT_SHARE * max(self._cost, self._complete_cost))
 
     # ---- State
+
+    def have_agreed_since(self, index: int) -> bool:
+        """Return whether all members have had one state at an index or later. If not, have them compared."""
+        runtime, difference = self._runtime, self._runtime.difference
+        if not runtime.others or (self._unanimous_at >= index and (difference is None or difference.settled)):
+            return True
+        if runtime.leader_id in runtime.others:
+            send(runtime, ComparisonWanted(), [runtime.leader_id])
+        else:
+            self._urgent = True
+        return False
 
     def _request_if_due(self) -> None:
         runtime = self._runtime
@@ -456,6 +478,8 @@ class ReplicaCheck:
 
     def _publish(self, index: int, sums: StateSums) -> None:
         machine = self._machine
+        if machine.logs_statements:
+            self._end_rollout()
         since = max(machine.replaced_at, 1) if machine.added or self._checked.new_logic else 0
         ran = any(name in machine.last_run for name in self._checked.new_logic)
         sources, deployed = self._checked.code.sources, self._deployment.observe()
@@ -545,6 +569,7 @@ class ReplicaCheck:
         if not self._awaits_others(stated):
             self._equal_at = max(self._equal_at, index)
         if {*runtime.others} <= stated.keys():
+            self._unanimous_at = max(self._unanimous_at, index)
             if len({self._latest_of[each].sources for each in stated}) == 1:
                 self._end_rollout()
                 self._deployment.settle(index)
@@ -613,10 +638,9 @@ class ReplicaCheck:
         self._logged.add(command)
         where = ", ".join(paths_of(keys)[:NAMES_MAX])
         _log.error(
-            "the replicas of %s differ: %s. Commands must be deterministic: a command must not depend "
-            "on the time, on random numbers, on the order of sets or on its machine, and its code may only "
-            "change with a new build= or with oarlock.machine_version()%s",
+            "the replicas of %s differ: %s. %s%s",
             self._machine.commands.label,
             found.text + (where and f", in {where}"),
+            _SAME_SQLITE if self._machine.logs_statements else _DETERMINISM,
             self._peers.describe_pythons(),
         )

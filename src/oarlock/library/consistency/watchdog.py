@@ -54,6 +54,10 @@ class Watchdog:
             _log.warning(
                 "an upgrade has run for %g s, and this member's calls wait for it\n%s", seconds, stack
             )
+        elif self._machine.logs_statements:
+            _log.warning(
+                "the entry at index %d has blocked this member for %g s\n%s", command.index, seconds, stack
+            )
         else:
             _log.error(
                 "the command %r at index %d has run for %g s, and is blocking this member. %s\n%s",

@@ -1,8 +1,8 @@
 """`Features`: logs the feature level, the epoch and the first version, before the first command.
 
-A new cluster starts at `INITIAL_LEVEL` and at its class's version, and a restored or recovered one with
-a new epoch. A cluster that has run an earlier release stays at its level, and can roll back, until a call
-needs more or an operator calls `upgrade`.
+A new cluster starts at `INITIAL_LEVEL`, or on SQLite at the level that logs statements, and at its class's
+version. A restored or recovered one starts with a new epoch. A cluster that has run an earlier release stays
+at its level, and can roll back, until a call needs more or an operator calls `upgrade`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
@@ -70,6 +71,9 @@ class Features:
         self._had_data = had_data
         """Whether this member has started with a log, which an earlier release may have written."""
         self._prepared = self._has_waited = False
+        self.have_agreed_since: Callable[[int], bool] = lambda index: False
+        """See `ReplicaCheck.have_agreed_since`."""
+        self._compared_from = 0
         self._clock = asyncio.get_running_loop().time
 
     @property
@@ -90,12 +94,15 @@ class Features:
         runtime, machine, extensions = self._runtime, self._machine, self._machine.extensions
         await runtime.barrier()
         if (restored := self._restored) is None:
-            is_new = not self._had_data and self._machine.is_unused
+            is_new_database = machine.executor is not None and not extensions.level
+            is_new = is_new_database or (not self._had_data and machine.is_unused)
             if is_new:
                 await self._await_announcements(self._has_lowest_level)
             level = machine.commands.lowest_level
             if is_new and self._has_lowest_level():
                 level = min(self._common_level(), INITIAL_LEVEL)
+                if is_new_database and not extensions.level and self._common_level() >= Since.STATEMENTS:
+                    level = Since.STATEMENTS
             if extensions.level < level:
                 await runtime.submit(encode_enable(level))
             self._prepared = True
@@ -138,13 +145,22 @@ class Features:
                 *(words.manual_upgrade_setting, words.how_to_upgrade),
             )
         elif version > machine.version:
-            await self._runtime.submit(self._rollout.stamp(encode_switch(version)))
+            with suppress(WrongVersion):  # The upgrade of a database has failed, which the leader reports.
+                await self._runtime.submit(self._rollout.stamp(encode_switch(version)))
 
     async def upgrade(self, timeout: float) -> str:
         """Raise the cluster to this release's level, as an operator asks. Return the obstacle, or ""."""
         # compat-peer: 0.6, whose members must not keep a cluster from the level that they have.
-        obstacle = await self.enable(OLDEST_PEER_LEVEL, timeout, by_operator=True)
-        return obstacle or await self.enable(LEVEL, timeout, by_operator=True)
+        for level in range(OLDEST_PEER_LEVEL, LEVEL + 1):
+            needs_comparison = self._needs_equal_states(level) and not self._late_members(level)
+            patience = timeout / 2 if needs_comparison else _ANNOUNCE_SECONDS
+            if obstacle := await self.enable(level, timeout, by_operator=True, patience=patience):
+                return obstacle
+        return ""
+
+    def _needs_equal_states(self, level: int) -> bool:
+        """Whether a level begins to log statements, with which a leader would spread its own difference."""
+        return level >= Since.STATEMENTS and self._machine.executor is not None
 
     async def enable(
         self, level: int, timeout: float, *, by_operator: bool = False, patience: float = _ANNOUNCE_SECONDS
@@ -175,7 +191,7 @@ class Features:
     def require_latest(self) -> int:
         """Return the cluster's level. Raises `WrongVersion` with the obstacle if it is not this release's."""
         if (level := self._machine.extensions.level) < LEVEL:
-            missing = OLDEST_PEER_LEVEL if level < OLDEST_PEER_LEVEL else LEVEL
+            missing = max(level + 1, OLDEST_PEER_LEVEL)
             obstacle = self.obstacle(missing, by_operator=True) or "try again"
             raise WrongVersion(f"the features of Oarlock {RELEASES[missing]} are not enabled: {obstacle}")
         return level
@@ -186,17 +202,28 @@ class Features:
 
     def obstacle(self, needed: int, by_operator: bool = False) -> str:
         """Return what keeps the cluster from a level, or ""."""
-        raft, up, older = self._runtime.raft, self._rollout.versions(), RELEASES[max(needed - 1, 1)]
+        older = RELEASES[max(needed - 1, 1)]
         if needed > OLDEST_PEER_LEVEL:  # Several releases have the level below.
             older = f"a release before {RELEASES[needed]}"
-        levels = {member_name(raft, member): level for member, level in self._rollout.levels().items()}
-        if late := sorted(name for name, level in levels.items() if level < needed or not up[name]):
+        if late := self._late_members(needed):
             return f"these members are down or run {older}: {', '.join(late)}"
         if self._rollout.manual and not by_operator:
             rollback = f"the option to roll back to {older}"
             words = wording()
             return f"with {words.manual_upgrade_setting}, {words.how_to_upgrade} first, which ends {rollback}"
+        if self._needs_equal_states(needed):
+            self._compared_from = self._compared_from or self._machine.applied_index
+            if not self.have_agreed_since(self._compared_from):
+                return (
+                    "the members' checksums do not show equal databases yet: finish any deployment, and try "
+                    "again. Comparing a large database takes a while"
+                )
         return ""
+
+    def _late_members(self, needed: int) -> list[str]:
+        raft, up = self._runtime.raft, self._rollout.versions()
+        levels = {member_name(raft, member): level for member, level in self._rollout.levels().items()}
+        return sorted(name for name, level in levels.items() if level < needed or not up[name])
 
     def _common_level(self) -> int:
         """Return the lowest level that is announced."""

@@ -22,9 +22,11 @@ from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.abandoned_jobs import AbandonedJobs
 from oarlock.library.member.admin_requests import serve_requests
+from oarlock.library.member.causes import decode_cause, encode_cause
 from oarlock.library.member.features import Features
 from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
 from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
+from oarlock.machine.executed.entries import Diverged
 from oarlock.machine.levels import Since
 from oarlock.machine.snapshots.advice import NEEDS_UPGRADE
 from oarlock.raft import NodeId
@@ -42,6 +44,12 @@ PEER_SECONDS = 3.0
 _FETCH_SECONDS = 30.0
 """How long it then waits for that peer to offer a snapshot."""
 _POLL_SECONDS = 0.05
+_SMALL_BYTES, _LOG_FACTOR = 4 << 20, 16
+"""A stopping member writes a snapshot of a database of up to this size, or this multiple of its log."""
+_RUNS_EVERYWHERE = (
+    "this cluster still runs each command on every member, as Oarlock 0.7 does, so commands must be "
+    "deterministic. Once all members run this release, call `upgrade()` or run `oarlock replica upgrade`"
+)
 
 
 class Safeguards:
@@ -90,6 +98,8 @@ class Safeguards:
             holding=holding,
             cpu_time=cpu_time,
         )
+        features.have_agreed_since = self._check.have_agreed_since
+        machine.adapter.causes.encode, machine.adapter.causes.decode = encode_cause, decode_cause
 
     async def start(
         self,
@@ -110,9 +120,8 @@ class Safeguards:
         runtime = self._runtime
         if why := self._machine.adapter.backend.no_snapshots:
             _log.warning("%s has no snapshots, because %s", self._machine.adapter.commands.label, why)
-        with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
-            for warning in chance_warnings(self._machine.adapter):
-                _log.warning("%s", warning)
+        if self._machine.executor is None:
+            self._warn_of_chance()
         self.spawn(parts, self._take_peer_states)
         with suppress(Stopped):  # The runtime's `failed` or `removed` tells the application why.
             await self._replay(stand_by)
@@ -121,6 +130,8 @@ class Safeguards:
         await self._deployment.load()
         parts.push_async_callback(self._deployment.save)
         tasks = [self._rollout.run, self._check.run, self.repair.serve, self._upgrade_when_needed]
+        if self._machine.executor is not None:
+            tasks.append(self._until_statements)
         if self._data_dir is not None:
             tasks += [
                 self._maintain,
@@ -132,6 +143,31 @@ class Safeguards:
         runtime.snapshot_at_close = self._data_dir is not None and self._machine.can_snapshot
         parts.callback(self._prepare_close)
 
+    def _warn_of_chance(self) -> None:
+        with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
+            for warning in chance_warnings(self._machine.adapter):
+                _log.warning("%s", warning)
+
+    async def _until_statements(self) -> None:  # compat-level: 4
+        """Warn while every member runs the commands of a database. Then leave their entries behind."""
+        runtime, adapter = self._runtime, self._machine.adapter
+        with suppress(Stopped):
+            await runtime.until(lambda: adapter.extensions.level > 0)
+            if not adapter.logs_statements:
+                _log.warning("%s", _RUNS_EVERYWHERE)
+                self._machine.note_level()
+                self._warn_of_chance()
+            while not adapter.logs_statements or (self._data_dir and self._covered() < adapter.converted_at):
+                await asyncio.sleep(PAUSE_SECONDS)
+                if adapter.logs_statements and self._data_dir and self._may_snapshot():
+                    with suppress(StorageError):  # The runtime has logged the error.
+                        await runtime.write_snapshot()
+
+    def _covered(self) -> int:
+        """Return the index of the newest snapshot, or 0."""
+        newest = self._runtime.raft.snapshots.newest
+        return 0 if newest is None else newest.snapshot.index
+
     async def _replay(self, stand_by: Callable[[], None]) -> None:
         """Apply what is known to be committed. If that fails, wait for a running peer's state."""
         runtime, clock = self._runtime, asyncio.get_running_loop().time
@@ -142,7 +178,7 @@ class Safeguards:
         await applied(runtime.commit_index)
         if runtime.applied_index:
             self._machine.open()
-        if self._machine.replay.is_changed:
+        if self._machine.replay.is_changed and not self._machine.replay.is_certain:
             # The verdict on the replay may need a leader, which commits the last entries again.
             with suppress(TimeoutError):
                 await wait_for(applied(self._machine.replay.last), PEER_SECONDS)
@@ -173,10 +209,23 @@ class Safeguards:
         while True:
             await asyncio.sleep(_POLL_SECONDS if runtime.halted else 4 * _POLL_SECONDS)
             after = max(runtime.commit_index, self._machine.replay.last)
+            if isinstance(runtime.halted, Diverged) and not (
+                self._state_sources() and await self._quarantine()
+            ):
+                continue
             while sources := self._state_sources():
                 for source in sources:
                     if self._obstacle():
                         await self.repair.fetch_from(source, after)
+
+    async def _quarantine(self) -> bool:
+        try:
+            await self.repair.quarantine_within_limit()
+        except (OarlockError, OSError) as error:
+            _log.error("this member waits, because the quarantine of its state has failed: %s", error)
+            await asyncio.sleep(_FETCH_SECONDS)
+            return False
+        return True
 
     def _may_snapshot(self) -> bool:
         """Whether an optional snapshot is useful. One that the majority cannot read hinders a rollback."""
@@ -211,9 +260,16 @@ class Safeguards:
 
     def _prepare_close(self) -> None:
         self._machine.closing = True
-        self._runtime.snapshot_at_close &= self._may_snapshot()
-        if self._data_dir is not None and not self._runtime.failed.done():
+        self._runtime.snapshot_at_close &= self._may_snapshot() and not self._is_log_short()
+        if self._data_dir is not None and not (self._runtime.failed.done() or self._is_log_short()):
             self._check.record_last()
+
+    def _is_log_short(self) -> bool:
+        """Whether any code can replay the log since the newest snapshot, at less cost than a new one."""
+        adapter = self._machine.adapter
+        if not adapter.logs_statements or self._covered() < max(adapter.converted_at, 1):
+            return False
+        return adapter.backend.disk_bytes() > max(_SMALL_BYTES, _LOG_FACTOR * self._runtime.uncovered_bytes)
 
     def spawn(self, parts: AsyncExitStack, task: Callable[[], Awaitable[None]]) -> None:
         """Run a background task until the exit stack is closed. If the task fails, the member stops."""
@@ -275,10 +331,8 @@ class Safeguards:
 
     async def _maintain(self) -> None:
         while True:
-            newest = self._runtime.raft.snapshots.newest
-            covered = 0 if newest is None else newest.snapshot.index
             self._machine.note(self._machine.omissions)
-            await in_thread(self._maintain_files, covered)
+            await in_thread(self._maintain_files, self._covered())
             await asyncio.sleep(_MAINTENANCE_SECONDS)
 
     def _maintain_files(self, covered: int) -> None:
@@ -291,6 +345,14 @@ class Safeguards:
         machine, versions = self._machine.adapter, self._rollout.versions()
         newest = max([machine.code_version, *versions.values()])
         late = [name for name, version in versions.items() if version < newest]
+        problems = [self._machine.replay.problem]
+        if failure := self._rollout.failed_upgrade:
+            problems.append(
+                f"{failure}. Nothing has changed: deploy a corrected upgrade, or correct the rows and "
+                "call `upgrade()`"
+            )
+        if machine.executor is not None and 0 < machine.extensions.level < Since.STATEMENTS:
+            problems.append(_RUNS_EVERYWHERE)
         return MachineStatus(
             version=machine.version,
             code_version=machine.code_version,
@@ -300,7 +362,7 @@ class Safeguards:
             halted=str(self._runtime.halted) if self._runtime.is_faulty else "",
             snapshot_problem=self._machine.snapshot_problem,
             quarantined=self._quarantined,
-            warnings=(*self._machine.findings(), *filter(None, [self._machine.replay.problem])),
+            warnings=(*self._machine.findings(), *filter(None, problems)),
             level=machine.extensions.level,
         )
 

@@ -57,6 +57,7 @@ def _ready_voters(runtime: Runtime) -> list[NodeId]:
         for peer, progress in leading_of(raft).progress.items()
         if peer != raft.id
         and peer in raft.configuration.voters
+        and peer not in raft.unfit_to_lead
         and progress.state is ProgressState.REPLICATE
         and responsive(raft, progress)
     )

@@ -12,6 +12,7 @@ from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.evolution.compatibility import Types
+from oarlock.machine.executed.entries import Effects, Executed
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import Capture, Command
 from oarlock.machine.snapshots.format import DecodedSnapshot
@@ -41,6 +42,38 @@ class Pin(Protocol):
         """Release the state, once `read` has ended."""
 
 
+class Draft(Protocol):
+    """A transaction for several commands, which nobody else sees, and which is never committed."""
+
+    is_finished: bool
+    """Whether no further command may run in it."""
+
+    def run(self, method: Callable[[], bytes]) -> Effects:
+        """Record a method that returns its encoded result. An exception undoes it."""
+
+
+class StatementLog(Protocol):
+    """A database's part in `oarlock.machine.executed`. Its methods can raise `DiskFailure`."""
+
+    def draft(self, should_stop: Callable[[], bool]) -> AbstractContextManager[Draft]: ...
+
+    def record_schema(self) -> Effects:
+        """Record what creates the initial state from an empty database."""
+
+    def record_upgrades(self, upgrades: Upgrades, should_stop: Callable[[], bool]) -> Effects:
+        """Record upgrades as one transaction, and undo them. Raises `IncompatibleCode` if one fails."""
+
+    def add_fragment(self, offset: int, data: bytes, term: int) -> None: ...
+
+    def replay(self, entry: Executed, index: int) -> bytes:
+        """Run the statements of an entry, and return its encoded result.
+
+        Raises:
+            TakesLong: The entry has to be dispatched again afterwards.
+            Diverged: A statement has another outcome than on the leader.
+        """
+
+
 class Backend(ABC):
     """Holds an application's state: executes its commands, and captures, restores and checksums it.
 
@@ -54,6 +87,7 @@ class Backend(ABC):
         has_transactions: Whether the state is a database, in which a failed command leaves no changes.
             Commands then run through `transact`, and upgrades through `migrate`. Queries can use
             `interruptibly` and `pin`.
+        statement_log: Records and replays the transactions of a database; None for other states.
         engine: The name and version of what executes the commands besides Python, or "".
         is_derived: Whether `snapshot` and `restore` are derived from annotations.
         has_anchors: Whether a cache or a helper refers to an object of the state.
@@ -68,6 +102,7 @@ class Backend(ABC):
     stage: Callable[[Command, list[Any]], None] | None = None
     may_take_long = False
     has_transactions = False
+    statement_log: StatementLog | None = None
     engine = ""
     is_derived = False
     has_anchors = False
@@ -103,6 +138,10 @@ class Backend(ABC):
     @abstractmethod
     def has_sums(self) -> bool:
         """Whether checksums of the state can be computed as a snapshot would restore it."""
+
+    def disk_bytes(self) -> int:
+        """Return the size of a database, or 0."""
+        return 0
 
     def open(self, data_dir: str | None, *, is_new: bool) -> None:  # noqa: B027
         """Note the member's data directory, once it is locked. Raises `StorageError` or `UsageError`."""

@@ -359,6 +359,18 @@ class Sessions:
         invariant(serial not in session.outcomes, "a command was executed twice")
         self._remember(session, serial, outcome)
 
+    def settle(self, call: Call, outcome: Outcome) -> None:
+        """Store the outcome of a call that the leader has run, unless its session has ended meanwhile."""
+        if (session := self._sessions.get(call.session)) is not None:
+            session.used = self.now
+            if call.lowest > session.lowest:
+                self.size -= session.forget_below(call.lowest)
+            self.leave(call.session, call.serial, outcome)
+
+    def disposable(self, now: int) -> Sessions:
+        """Return the sessions as of a later time, for `enter`, `leave` and `close`. These stay unchanged."""
+        return _Disposable(self, now)
+
     def _remember(self, session: _Session, serial: int, outcome: Outcome) -> None:
         session.outcomes[serial], size = outcome, outcome.size
         session.size += size
@@ -414,3 +426,30 @@ class Sessions:
                 sessions._remember(session, serial, Outcome(*outcome, next(exact, b""), next(calls, 0)))
             sessions._add(session)
         return sessions
+
+
+class _Disposable(Sessions):
+    """Copies each session when it is first needed."""
+
+    def __init__(self, source: Sessions, now: int) -> None:
+        super().__init__()
+        self.now, self.size = now, source.size
+        self._source = source._sessions
+        self._copied: set[int] = set()
+
+    def _copy(self, id_: int) -> None:
+        if id_ not in self._copied and (original := self._source.get(id_)) is not None:
+            self._copied.add(id_)
+            session = _Session(id_, original.timeout, original.used)
+            session.lowest, session.size = original.lowest, original.size
+            session.outcomes = original.outcomes.copy()
+            self._add(session)
+            self.advance(self.now)
+
+    def _find(self, id_: int) -> _Session:
+        self._copy(id_)
+        return super()._find(id_)
+
+    def close(self, id_: int) -> None:
+        self._copy(id_)
+        super().close(id_)

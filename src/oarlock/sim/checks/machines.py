@@ -132,6 +132,7 @@ class ObservedMachine:
     ) -> None:
         self.machine = machine
         self.gate = getattr(machine, "gate", None)
+        self.executor = getattr(machine, "executor", None)
         self._name = name
         self._checker = checker
         self._on_applied = on_applied

@@ -272,6 +272,8 @@ class Deployment:
         runtime, roster = self._runtime, self._roster
         if runtime.leader_id != runtime.node_id or self._gate.latest.allows(self._gate.own):
             return
+        if runtime.sequencer is not None and runtime.sequencer.is_active:
+            return  # `Rollout` does it, whatever the priorities.
         if self._gate.latest.is_paused:
             return  # This member's build may be about to take over.
         priorities = {each.id: each.priority for each in runtime.configuration.members}
@@ -301,7 +303,7 @@ class Deployment:
         is_dispensable = await self._until_dispensable(_STOP_SECONDS)
         if self._has_stopped():
             return
-        if not is_dispensable:
+        if not (is_dispensable or self._gate.logs_statements):
             _log.warning(
                 "stopping, although no other member is known to have the state: %s may have to run once more",
                 describe(self._gate.own.name),

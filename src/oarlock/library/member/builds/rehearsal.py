@@ -35,14 +35,19 @@ class Rehearsal:
         runtime, adapter = self._runtime, self._adapter
         if not adapter.upgrades_up_to(adapter.code_version):
             return True
-        if self._gate.may_snapshot and (self._gate.is_manual or not self._can_rewind()):
-            await runtime.write_snapshot()
-        is_busy = runtime.is_applying or runtime.fetching or self._roster.is_capturing
-        if is_busy or runtime.halted is not None or self._gate.is_rehearsing or not self._can_rewind():
+        if not adapter.logs_statements:
+            if self._gate.may_snapshot and (self._gate.is_manual or not self._can_rewind()):
+                await runtime.write_snapshot()
+            if self._roster.is_capturing or not self._can_rewind():
+                return False
+        if runtime.is_applying or runtime.fetching or runtime.halted is not None or self._gate.is_rehearsing:
             return False
+        _log.info("rehearsing the upgrade from version %d to %d", adapter.version, adapter.code_version)
         unpause, self._gate.is_rehearsing = runtime.pause_applying(), True
         self._roster.update()
-        task = asyncio.ensure_future(self._upgrade_and_rewind())
+        task = asyncio.ensure_future(
+            self._upgrade_and_roll_back() if adapter.logs_statements else self._upgrade_and_rewind()
+        )
         try:
             await asyncio.wait([task])
         except asyncio.CancelledError:
@@ -54,6 +59,10 @@ class Rehearsal:
             unpause()
         return task.result()
 
+    async def _upgrade_and_roll_back(self) -> bool:
+        await self._adapter.rehearse_upgrades(self._runtime.in_thread)
+        return True
+
     def _can_rewind(self) -> bool:
         """Whether the newest snapshot and the entries in memory yield the present state."""
         runtime = self._runtime
@@ -63,7 +72,6 @@ class Rehearsal:
         runtime, adapter = self._runtime, self._adapter
         base, applied = self._roster.stored_index, runtime.applied_index
         commands = commands_in(runtime.raft.log.slice(base + 1, applied))
-        _log.info("rehearsing the upgrade from version %d to %d", adapter.version, adapter.code_version)
         try:
             earlier = await runtime.read_snapshot(adapter, base)
         except StorageError as error:

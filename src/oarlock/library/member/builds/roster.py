@@ -145,8 +145,7 @@ class Roster:
         gate = self.gate
         if problem := gate.unreadable or (self.runtime.stands_by and self.runtime.fetch_problem):
             return f"it cannot load the state: {problem}"
-        # If another member has succeeded, the cause was local, and the migrated state may well work.
-        return gate.failed_upgrade if gate.version < self._machine.adapter.code_version else ""
+        return gate.upgrade_failure
 
     def _announcement(self, report: Report) -> Announcement:
         runtime, gate = self.runtime, self.gate

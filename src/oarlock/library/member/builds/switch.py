@@ -4,7 +4,8 @@
 2. The members with the new build load that snapshot, and one of them rehearses the upgrades.
 3. It logs the tenure of its build, and then the upgrade, for which calls wait.
 
-A member that fails at step 2 no longer counts for the majority, and so the build in force resumes.
+A member that fails at step 2 no longer counts for the majority, and so the build in force resumes. If the
+cluster logs statements, all members have the state, and no snapshot is written or loaded.
 """
 
 from __future__ import annotations
@@ -98,6 +99,8 @@ class Switch:
         await self._submit(encode_tenure(tenure))
 
     async def _can_hand_over(self) -> bool:
+        if self._gate.logs_statements:
+            return True
         if self._roster.is_capturing:
             return False  # The snapshot for the switch, and so all commands, would wait for that capture.
         await self._try_doubtful_snapshot()
@@ -105,7 +108,7 @@ class Switch:
 
     async def _try_doubtful_snapshot(self) -> None:
         """Raise `StorageError` if snapshots fail, because a switch would then only stop the commands."""
-        is_writer = self._gate.is_in_force and self._gate.has_own_state
+        is_writer = self._gate.is_in_force and self._gate.has_own_state and not self._gate.logs_statements
         if is_writer and (self._machine.snapshot_problem or self._machine.omissions):
             await self._runtime.write_snapshot()
 
@@ -126,10 +129,10 @@ class Switch:
         deadline, problem = clock() + timeout, ""
         while gate.tenure.build and adapter.version < adapter.code_version and self._runtime.halted is None:
             if gate.is_unmigrated:  # The upgrade is part of the switch to this member's build.
-                problem = gate.failed_upgrade
+                problem = gate.upgrade_failure
             else:
                 try:
-                    if not gate.is_in_force or await self._rehearsal.run():
+                    if gate.logs_statements or not gate.is_in_force or await self._rehearsal.run():
                         return
                 except IncompatibleCode as error:
                     problem = str(error)

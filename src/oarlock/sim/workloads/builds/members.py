@@ -11,6 +11,7 @@ from typing import Any
 
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.library.access import QueryCall
+from oarlock.library.consistency.logged_calls import call_in
 from oarlock.machine import Command, InThread, Machine, MachineAdapter, StateMachine, encode_call
 from oarlock.machine.built_in.tenure import Build, runs_application
 from oarlock.machine.declare import kind_of
@@ -83,7 +84,7 @@ class BuildMember(LibraryMember):
             raise
         self._workload.applied(self)
         for command in commands:  # `ObservedMachine` passes one at a time.
-            name = decode_call(command.data).name
+            name = call.name if (call := call_in(command.data)) else ""
             found = self.adapter.commands.by_name.get(name)
             if found and runs_application(name) and self.adapter.last_run.get(found.name) == command.index:
                 self._workload.executed(self, command)

@@ -1,0 +1,273 @@
+"""`Executor`: runs calls on the leader, and turns them into log entries. It leaves the state as it was."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, UsageError, WrongVersion
+from oarlock.machine.backends.base import Draft, StatementLog
+from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, LOCKS
+from oarlock.machine.built_in.sessions import CLOSE, FAILED, KEEP_ALIVE, VALUE, Outcome, Sessions
+from oarlock.machine.built_in.tenure import BEGIN_TENURE, runs_application
+from oarlock.machine.clock import CommandClock
+from oarlock.machine.executed.causes import text_of
+from oarlock.machine.executed.entries import (
+    Effects,
+    Executed,
+    Failed,
+    Fault,
+    Subject,
+    encode_executed,
+    encode_fragments,
+)
+from oarlock.machine.levels import Since
+from oarlock.machine.values.calls import Call, MethodSignature, decode_call
+from oarlock.machine.versions import SWITCH, current_version
+
+if TYPE_CHECKING:
+    from oarlock.machine.dispatcher import MachineAdapter
+
+T = TypeVar("T")
+
+_BATCH_SECONDS, _BATCH_BYTES = 0.02, 1 << 20
+"""A batch takes no further call after this time, or from this size."""
+LONG_SECONDS = 0.1
+"""The statements of a command that has taken so long are applied in a worker thread."""
+_RETRY_SECONDS = 2.0
+"""For this long, a failed upgrade is not run again on the same state. Requests pile up while it runs."""
+_RENEWALS = frozenset({KEEP_ALIVE, f"{LOCKS}renew"})
+_CHANGE_THE_RULES = frozenset({ENABLE, BEGIN_EPOCH, BEGIN_TENURE, SWITCH})
+"""These commands decide how later calls run, so each is a batch of its own."""
+_UNDECODABLE = Call("oarlock/")
+
+
+class Batch(msgspec.Struct):
+    """What to log for the first few of the calls that wait."""
+
+    commands: list[bytes]
+    """One command for each call."""
+    fragments: Iterable[bytes] = ()
+    """These have to be logged first."""
+
+
+class _UnusableResult(Exception):
+    """Undoes a command whose result its caller could not get."""
+
+
+class Executor:
+    """Runs the calls of one state machine. While it does, in any thread, no entry may be applied.
+
+    Attributes:
+        clock: Returns seconds, to measure commands.
+        is_fit: Returns whether this member's code may run the cluster's commands.
+        on_failed_upgrade: Gets an error whose cause is the application's exception.
+        should_stop: Is set from another thread once the running batch is no longer wanted.
+        running: The name of the latest command that has begun.
+        logged_seconds: How long the leaders have taken for the commands that this member has applied.
+    """
+
+    def __init__(self, adapter: MachineAdapter, log: StatementLog) -> None:
+        self._adapter, self._log = adapter, log
+        self.clock: Callable[[], float] = lambda: 0.0
+        self.is_fit: Callable[[], bool] = lambda: True
+        self.on_failed_upgrade: Callable[[IncompatibleCode], None] = lambda error: None
+        self.should_stop = False
+        self.running = self._failure = ""
+        self._failed_on, self._retry_at = 0, -math.inf
+        self.logged_seconds = 0.0
+
+    @property
+    def failed_upgrade(self) -> str:
+        """Why a pending upgrade has failed on this member, or ""."""
+        return self._failure if self._adapter.version < self._adapter.code_version else ""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the cluster logs statements, as of the applied index."""
+        return self._adapter.logs_statements
+
+    def needs_state(self, command: bytes) -> bool:
+        """Whether a command has to go through `execute`."""
+        name = _call_in(command).name
+        return runs_application(name) if self.is_active else name == ENABLE
+
+    def needs_code(self, command: bytes) -> bool:
+        """Whether a command would run the application's code here."""
+        return self._is_runnable(_call_in(command))
+
+    def may_overtake(self, command: bytes, *, is_stalled: bool) -> bool:
+        """Whether a command may be logged before earlier calls. Another build can end a stall."""
+        name = _call_in(command).name
+        return name in _RENEWALS or (is_stalled and name == BEGIN_TENURE)
+
+    def _is_runnable(self, call: Call) -> bool:
+        is_valid = runs_application(call.name) and not self._adapter.extensions.tenure.voids(call.tenure)
+        return is_valid and self.is_active
+
+    def execute(self, commands: Sequence[bytes], time: int) -> Batch:
+        """Run the first command, and as many more as suit one batch. Raises `DiskFailure`.
+
+        A command that is not run, such as a retry or one of a lock, is logged as it is.
+        """
+        adapter, first = self._adapter, _call_in(commands[0])
+        time = max(time, adapter.sessions.now)
+        adapter.causes.forget()
+        if first.name == SWITCH and self._is_runnable(first):
+            return self._alone(Subject.UPGRADES, commands[0], time, partial(self._switch, number_in(first)))
+        if first.name == ENABLE and not adapter.extensions.level and number_in(first) >= Since.STATEMENTS:
+            return self._alone(Subject.SCHEMA, commands[0], time, self._log.record_schema)
+        if first.name in _CHANGE_THE_RULES:
+            return Batch([commands[0]])
+        with self._log.draft(lambda: self.should_stop) as draft:
+            return self._run_batch(draft, commands, time)
+
+    def _alone(self, subject: Subject, data: bytes, time: int, run: Callable[[], Effects | Failed]) -> Batch:
+        began, batch = self.clock(), Batch([])
+        _add(batch, subject, data, time, self._as_command(time, run), self.clock() - began)
+        return batch
+
+    def _as_command(self, time: int, function: Callable[..., T], *arguments: Any) -> T:
+        def call() -> T:
+            current_version.set(self._adapter.cluster_version)
+            with CommandClock(time, self._adapter.extensions):
+                return function(*arguments)
+
+        return self._adapter.context.isolated(call)
+
+    # ---- Commands
+
+    def _run_batch(self, draft: Draft, commands: Sequence[bytes], time: int) -> Batch:
+        batch, size, sessions = Batch([]), 0, self._adapter.sessions.disposable(time)
+        now = self.clock()
+        deadline = now + _BATCH_SECONDS
+        for data in commands:
+            call = _call_in(data)
+            if call.name in _CHANGE_THE_RULES:
+                break
+            if self._is_runnable(call) and _is_first_attempt(sessions, call):
+                effects, outcome = self._as_command(time, self._run, draft, call)
+                began, now = now, self.clock()
+                _add(batch, Subject.COMMAND, data, time, effects, now - began)
+                if call.session:
+                    sessions.leave(call.session, call.serial, outcome)
+            else:
+                if call.name == CLOSE:
+                    sessions.close(call.session)
+                batch.commands.append(data)
+            size += len(batch.commands[-1])
+            if draft.is_finished or batch.fragments or size >= _BATCH_BYTES or now >= deadline:
+                break
+        return batch
+
+    def _run(self, draft: Draft, call: Call) -> tuple[Effects | Failed, Outcome]:
+        adapter, failure, result = self._adapter, Outcome(FAILED, b""), b""
+        try:
+            if adapter.commands.declared.retired:
+                adapter.commands.check_retired(call.name, adapter.version)
+        except WrongVersion as error:
+            return adapter.causes.describe(error), failure
+        try:
+            (self.running, method, spec), arguments = adapter.bind(call)
+        except BaseException as error:  # A validator can raise anything.
+            text = f"this call was not executed, because the leader's code cannot run it: {text_of(error)}"
+            return Failed(Fault.WRONG_VERSION, text), failure
+
+        def run() -> bytes:
+            nonlocal result
+            result = _encode_result(spec, call, method(*arguments))
+            return result
+
+        try:
+            return draft.run(run), Outcome(VALUE, result)
+        except _UnusableResult as error:
+            return Failed(Fault.WRONG_RESULT, f"{text_of(error)}. The command was undone"), failure
+        except BaseException as error:  # Even `sys.exit` only fails this call.
+            return adapter.causes.describe(error), failure
+
+    # ---- Upgrades
+
+    def rehearse(self) -> None:
+        """Run the pending upgrades without logging them. Raises `IncompatibleCode` or `DiskFailure`."""
+        adapter = self._adapter
+        upgrades = adapter.upgrades_up_to(adapter.code_version)
+        self._as_command(adapter.sessions.now, self._log.record_upgrades, upgrades, lambda: False)
+
+    def _switch(self, wanted: int) -> Effects | Failed:
+        adapter, self.running = self._adapter, f"the upgrade to version {wanted}"
+        if wanted > adapter.code_version:
+            text = f"cannot switch to version {wanted}: the leader's code has version {adapter.code_version}"
+            return Failed(Fault.WRONG_VERSION, text)
+        if self.clock() >= self._retry_at or self._failed_on != adapter.changed_at:
+            try:
+                return self._log.record_upgrades(adapter.upgrades_up_to(wanted), lambda: self.should_stop)
+            except IncompatibleCode as error:
+                if not self.should_stop:
+                    self.on_failed_upgrade(error)
+                    self._failure = text_of(error)
+                    self._failed_on, self._retry_at = adapter.changed_at, self.clock() + _RETRY_SECONDS
+        return Failed(Fault.WRONG_VERSION, f"cannot switch, and nothing has changed: {self._failure}")
+
+
+def as_logged(adapter: MachineAdapter, command: bytes, time: int) -> Iterator[bytes]:
+    """Yield the entries that a leader would log for a command, for tools that have no cluster."""
+    if adapter.executor is None:
+        yield command
+    else:
+        batch = adapter.executor.execute([command], time)
+        yield from batch.fragments
+        yield from batch.commands
+
+
+def number_in(call: Call) -> int:
+    """Return the version of a switch, or the feature level that a call enables."""
+    return msgspec.msgpack.decode(call.arguments[0], type=int) if call.arguments else Since.BUILT_INS
+
+
+def _call_in(command: bytes) -> Call:
+    try:
+        return decode_call(command)
+    except DECODE_ERRORS:
+        return _UNDECODABLE
+
+
+def _is_first_attempt(sessions: Sessions, call: Call) -> bool:
+    """Whether a call's session lets it run. If not, applying the bare call gives its caller the answer."""
+    try:
+        return not call.session or sessions.enter(call.session, call.serial, call.lowest) is None
+    except (RequestError, UsageError):
+        return False
+
+
+def _encode_result(spec: MethodSignature, call: Call, result: Any) -> bytes:
+    try:
+        encoded = spec.results.encode_for(call.shape, result)
+        if type(result) not in spec.immutable_results:
+            spec.results.decode(encoded)
+    except UsageError as error:
+        raise _UnusableResult(str(error)) from None
+    return encoded
+
+
+def _add(
+    batch: Batch, subject: Subject, call: bytes, time: int, outcome: Effects | Failed, seconds: float
+) -> None:
+    effects, failed = (Effects(b""), outcome) if isinstance(outcome, Failed) else (outcome, None)
+    is_slow = subject is not Subject.COMMAND or seconds >= LONG_SECONDS
+    entry = Executed(
+        takes_long=effects.fragment_bytes > 0 or (is_slow and bool(effects.body)),
+        subject=subject,
+        call=msgspec.Raw(call),
+        time=time,
+        microseconds=int(seconds * 1e6),
+        body=effects.body,
+        fragment_bytes=effects.fragment_bytes,
+        failed=failed,
+    )
+    batch.commands.append(encode_executed(entry))
+    if effects.fragment_bytes:
+        batch.fragments = encode_fragments(effects.fragments)

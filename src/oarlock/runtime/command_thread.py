@@ -1,0 +1,94 @@
+"""`CommandThread`: the thread in which a leader runs the application's commands.
+
+A command can take any time, and heartbeats have to go on meanwhile. The event loop usually just waits for it,
+which costs less than a future, and keeps the two from competing for the GIL.
+"""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Generic, TypeVar, cast
+
+from oarlock.host.concurrency.threads import start_thread, unpatched
+from oarlock.host.contention import ThreadUsage, has_waited_for_gil
+
+T = TypeVar("T")
+
+_FRAMES_MAX = 12
+_IDLE_SECONDS = 2.0
+"""The thread ends after this time without work, so a follower has none."""
+
+
+class CommandThread(Generic[T]):
+    """Runs one function at a time. One other thread calls `start`, `wait` and `result`, in this order."""
+
+    def __init__(self) -> None:
+        self._mutex, self._started, self._finished = (
+            unpatched("_thread", "allocate_lock")() for _ in range(3)
+        )
+        self._started.acquire()
+        self._finished.acquire()
+        self._is_alive, self._ident = False, 0
+        self._began = self._ended = ThreadUsage.now()
+        self._work: Callable[[], T] | None = None
+        self._outcome: T | BaseException | None = None
+
+    def start(self, work: Callable[[], T]) -> None:
+        with self._mutex:
+            if not self._is_alive:
+                with suppress(RuntimeError):  # Python may start no thread while the process exits.
+                    start_thread(self._serve, "oarlock-commands")
+                    self._is_alive = True
+            self._work = work
+        if self._is_alive:
+            self._started.release()
+        else:
+            self._run(work)
+
+    def wait(self, seconds: float) -> bool:
+        """Block until the function has ended, and return whether it has."""
+        return bool(self._finished.acquire(timeout=seconds))
+
+    def result(self) -> T:
+        outcome, self._outcome = self._outcome, None
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return cast("T", outcome)
+
+    def stack(self) -> str:
+        """Return where the running function is."""
+        frame = sys._current_frames().get(self._ident)
+        return "".join(traceback.format_stack(frame, _FRAMES_MAX) if frame else ()).rstrip()
+
+    def starved_seconds(self) -> float:
+        """Return how long the latest function has taken if it mostly waited for the GIL; otherwise 0."""
+        seconds = self._ended.at - self._began.at
+        return seconds if seconds and has_waited_for_gil(self._began, self._ended, seconds) else 0.0
+
+    def close(self) -> None:
+        """End the thread now. No function may be running, and none may follow."""
+        if self._started.locked():
+            self._started.release()
+
+    def _serve(self) -> None:
+        self._ident = unpatched("_thread", "get_ident")()
+        while True:
+            is_started = self._started.acquire(timeout=_IDLE_SECONDS)
+            with self._mutex:
+                if self._work is None:
+                    self._is_alive = False
+                    return
+            if is_started:
+                self._run(self._work)
+
+    def _run(self, work: Callable[[], T]) -> None:
+        self._began = ThreadUsage.now()
+        try:
+            self._outcome = work()
+        except BaseException as error:
+            self._outcome = error
+        self._work, self._ended = None, ThreadUsage.now()
+        self._finished.release()

@@ -1,0 +1,259 @@
+"""`Sequencer`: holds calls back on the leader until it has applied its whole log, and then has them run.
+
+Between that moment and the batch's entries, nothing is logged that changes what the calls have read. See
+`oarlock.machine.executed` for the rules.
+
+Held calls count as sent. If the leader steps down, it drops them, and their members send them again as they
+would for lost entries.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice, takewhile
+
+from oarlock.errors import Busy
+from oarlock.machine.executed.executor import Batch, Executor
+from oarlock.raft import NodeId, Raft
+from oarlock.raft.leader_state import LeaderState
+from oarlock.runtime.applier import Applier
+from oarlock.runtime.apply_pace import SLICE_SECONDS
+from oarlock.runtime.command_thread import CommandThread
+from oarlock.runtime.proposals import TAG_BYTES
+from oarlock.runtime.settings import Host
+
+_log = logging.getLogger("oarlock.runtime")
+
+_BATCH_CALLS_MAX = 512
+_CALL_BYTES = 200
+"""Approximate memory overhead of a held call."""
+_FRAGMENTS_BYTES_MAX = 2 << 20
+"""How much of a large transaction may be uncommitted. Renewals have to wait for that much."""
+_TURN_SECONDS = 0.01
+"""A slow command and the event loop take turns of this length, because `sqlite3` gives up the GIL for every
+row, and would crawl beside a busy loop."""
+_WARNING_SECONDS = 1.0
+"""A command is reported after this time, and again each time its duration has quadrupled."""
+_NO_TAG = bytes(TAG_BYTES)
+
+
+class Sequencer:
+    """Decides when the calls that one member receives as the leader are run and logged.
+
+    Attributes:
+        peers_execute: Whether another member has reported that the cluster logs statements. A halted member
+            cannot tell from its own state.
+        waited_seconds: How long the event loop has waited for commands.
+        on_starved: Called with the seconds of consecutive batches that other threads have kept from the GIL.
+    """
+
+    def __init__(self, raft: Raft, host: Host, applier: Applier, executor: Executor) -> None:
+        self._raft, self._host, self._applier, self.executor = raft, host, applier, executor
+        self.peers_execute = False
+        self.waited_seconds = self._starved_seconds = 0.0
+        self.on_starved: Callable[[float], None] = lambda seconds: None
+        self._leading: LeaderState | None = None
+        self._held: deque[tuple[bytes, NodeId]] = deque()
+        """The commands with their tags, each with the member that has sent it."""
+        self._held_bytes = 0
+        self._batch_end = 0
+        """The index of the last entry of the latest batch, or of the no-op that has begun this term."""
+        self._thread: CommandThread[Batch] = CommandThread()
+        self._slow: asyncio.Task[None] | None = None
+        """Waits for a batch that takes long."""
+        self._batch: list[bytes] = []
+        """What has been run, but not logged yet. It replaces the first of the held commands."""
+        self._fragments: Iterator[bytes] = iter(())
+        executor.clock, raft.holds_back = host.clock, self._hold
+        executor.on_failed_upgrade = _report_upgrade
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the cluster needs a leader that can run commands."""
+        return self.executor.is_active or self.peers_execute
+
+    @property
+    def can_execute(self) -> bool:
+        return self.executor.is_active and self._is_sound and self.executor.is_fit()
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether this leader has yet to apply its latest batch, or the entries of earlier terms."""
+        return self._raft.applied_index < self._batch_end
+
+    @property
+    def _is_sound(self) -> bool:
+        return self._applier.halted is None and not self._raft.unverified
+
+    @property
+    def is_due(self) -> bool:
+        """Whether `advance` would run a batch."""
+        raft = self._raft
+        if not self._held or self._batch or raft.leading is None or raft.transferring:
+            return False
+        return self._has_applied_log() and not self._applier.is_applying and not self._is_stalled()
+
+    def _has_applied_log(self) -> bool:
+        return self._raft.applied_index == self._raft.log.last_index
+
+    def _is_stalled(self) -> bool:
+        """Whether the first held call has to wait for another leader."""
+        if not self._is_sound:
+            return True
+        return not self.executor.is_fit() and self.executor.needs_code(self._held[0][0][TAG_BYTES:])
+
+    # ---- Holding
+
+    def _hold(self, commands: Sequence[bytes], sender: NodeId) -> bool:
+        """Take commands that the core is about to append, and return whether they were taken."""
+        self._follow_leadership()
+        if self._held:
+            if self._let_renewals_pass(commands):
+                return False
+        elif not self._must_wait(commands):
+            return False
+        size = sum(map(len, commands)) + _CALL_BYTES * len(commands)
+        if self._held and self._held_bytes + size > self._raft.config.uncommitted_bytes_max:
+            raise Busy(f"{len(self._held)} commands already wait for the leader to run them: retry later")
+        self._held.extend((each, sender) for each in commands)
+        self._held_bytes += size
+        return True
+
+    def _must_wait(self, commands: Sequence[bytes]) -> bool:
+        executor = self.executor
+        if not executor.is_active:
+            if self._applier.halted is not None:
+                return self.peers_execute
+            if self.is_behind:
+                return True  # Those entries may raise the feature level.
+        return any(executor.needs_state(each[TAG_BYTES:]) for each in commands)
+
+    def _let_renewals_pass(self, commands: Sequence[bytes]) -> bool:
+        """Keep leases from expiring behind slow calls. Return whether all the commands go ahead.
+
+        Once the latest batch is applied, nothing passes, so that the leader catches up with its log.
+        """
+        is_stalled = self._slow is None and not self._batch and self._is_stalled()
+        is_applying = self._applier.is_applying and self.is_behind
+        if not (is_stalled or is_applying or self._slow or self._batch):
+            return False
+        renewals = self._copies_of_renewals(commands, is_stalled=is_stalled)
+        if 0 < len(renewals) < len(commands):
+            self._raft.append_held(renewals, self._raft.now)
+        return len(renewals) == len(commands)
+
+    def _copies_of_renewals(self, commands: Sequence[bytes], *, is_stalled: bool = False) -> list[bytes]:
+        """Return them without their tags. A member expects the commands of one message in their order."""
+        bare = (each[TAG_BYTES:] for each in commands)
+        return [_NO_TAG + each for each in bare if self.executor.may_overtake(each, is_stalled=is_stalled)]
+
+    def _follow_leadership(self) -> None:
+        if (leading := self._raft.leading) is not self._leading:
+            self._leading, self._batch_end = leading, 0 if leading is None else leading.first_index
+            self._held.clear()
+            self._held_bytes = 0
+            self._abandon_batch()
+
+    def _abandon_batch(self) -> None:
+        self._batch, self._fragments, self.executor.should_stop = [], iter(()), True
+
+    # ---- Running and logging
+
+    def advance(self, now: float) -> None:
+        """Run and log what can be. The ready loop calls this before it asks the core for its work."""
+        self._follow_leadership()
+        if not self._held:
+            return
+        if not self._is_sound:
+            self._abandon_batch()
+            if not self.is_active:  # compat-level: 4, at which a halted member can lead
+                self._batch = self._next_calls()
+        elif self.is_due:
+            self._run(now)
+        if self._batch and self._leading is not None and self._leading.transfer is None:
+            self._append(self._leading, now)
+
+    def _next_calls(self) -> list[bytes]:
+        return [command[TAG_BYTES:] for command, _ in islice(self._held, _BATCH_CALLS_MAX)]
+
+    def _run(self, now: float) -> None:
+        executor, calls = self.executor, self._next_calls()
+        if not executor.is_fit():
+            calls = [*takewhile(lambda each: not executor.needs_code(each), calls)]
+        executor.should_stop = False
+        self._thread.start(partial(executor.execute, calls, self._raft.next_timestamp(now)))
+        if self._wait(SLICE_SECONDS):
+            self._starved_seconds = 0.0
+            return self._take_batch()
+        self._applier.pause()
+        self._slow = asyncio.get_running_loop().create_task(self._finish_slowly())
+        if renewals := self._copies_of_renewals([command for command, _ in self._held]):
+            self._raft.append_held(renewals, now)
+
+    def _wait(self, seconds: float) -> bool:
+        """Block the event loop for the batch. On virtual time, that lasts until its end."""
+        began = self._host.clock()
+        while True:
+            is_done, waited = self._thread.wait(seconds), self._host.clock() - began
+            if is_done or waited >= seconds / 2:
+                self.waited_seconds += min(waited, seconds)
+                return is_done
+
+    def _take_batch(self) -> None:
+        batch = self._thread.result()
+        if not self.executor.should_stop:
+            self._batch, self._fragments = batch.commands, iter(batch.fragments)
+
+    async def _finish_slowly(self) -> None:
+        began, patience = self._host.clock(), _WARNING_SECONDS
+        try:
+            await asyncio.sleep(_TURN_SECONDS)
+            while not self._wait(_TURN_SECONDS):
+                if self._host.clock() - began > patience:
+                    text = "%s has run for %g s, and other commands wait for it\n%s"
+                    _log.warning(text, self.executor.running, patience, self._thread.stack())
+                    patience *= 4
+                await asyncio.sleep(_TURN_SECONDS)
+            self._take_batch()
+            self._note_starvation(self._thread.starved_seconds())
+        except Exception as error:
+            self._host.fail(error)
+        self._slow = None
+        self._applier.unpause()
+
+    def _note_starvation(self, seconds: float) -> None:
+        self._starved_seconds = self._starved_seconds + seconds if seconds else 0.0
+        if self._starved_seconds >= _WARNING_SECONDS:
+            self.on_starved(self._starved_seconds)
+            self._starved_seconds = 0.0
+
+    def _append(self, leading: LeaderState, now: float) -> None:
+        raft = self._raft
+        while leading.uncommitted_bytes < _FRAGMENTS_BYTES_MAX:
+            if (fragment := next(self._fragments, None)) is None:
+                break
+            raft.append_held([_NO_TAG + fragment], now)
+        else:
+            return
+        batch, self._batch = self._batch, []
+        calls = [self._held.popleft() for _ in batch]
+        self._held_bytes -= sum(len(command) + _CALL_BYTES for command, _ in calls)
+        raft.append_held([call[:TAG_BYTES] + each for (call, _), each in zip(calls, batch, strict=True)], now)
+        self._batch_end = raft.log.last_index
+        for sender in dict.fromkeys(sender for _, sender in calls):
+            leading.awaited_by(sender, self._batch_end)
+
+    async def close(self) -> None:
+        """Interrupt the running command at its next statements, and wait for its end."""
+        self._abandon_batch()
+        if self._slow is not None:
+            await asyncio.wait([self._slow])
+        self._thread.close()
+
+
+def _report_upgrade(error: Exception) -> None:
+    _log.error("%s. Nothing has changed", error, exc_info=error.__cause__)

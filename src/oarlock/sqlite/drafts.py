@@ -1,0 +1,104 @@
+"""`Draft`: the transaction in which the leader runs commands. It is always rolled back."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from typing import Self
+
+from oarlock.errors import DiskFailure
+from oarlock.machine.executed.entries import Effects
+from oarlock.sqlite.connection import code_of
+from oarlock.sqlite.recording import Recording
+from oarlock.sqlite.working_copy import WorkingCopy
+
+_STEPS = 1_000_000
+"""After how many of SQLite's instructions a statement asks whether it is still wanted."""
+_CAUSED_BY_COMMANDS = {
+    sqlite3.SQLITE_ERROR,
+    sqlite3.SQLITE_AUTH,
+    sqlite3.SQLITE_FULL,
+    sqlite3.SQLITE_INTERRUPT,
+    sqlite3.SQLITE_NOMEM,
+}
+"""A command can use up the stack, the memory or the disk. It would do so on the next leader, too."""
+
+
+class Draft:
+    """A context manager for one batch. Its exit raises `DiskFailure` if this member's disk has failed.
+
+    Attributes:
+        is_finished: Whether no further command may run in it.
+    """
+
+    def __init__(self, copy: WorkingCopy, should_stop: Callable[[], bool], *, migrates: bool = False) -> None:
+        self._copy, self._writer, self._should_stop, self._migrates = copy, copy.writer, should_stop, migrates
+        self.is_finished = False
+
+    def __enter__(self) -> Self:
+        copy, writer = self._copy, self._writer
+        copy.writing.acquire()
+        try:
+            writer.allow_chance(True)
+            copy.prepare_for_transaction(allows_checkpoints=not copy.is_held)
+            self._deferred = None if self._migrates else copy.deferred_keys()
+            if self._migrates:
+                copy.set_migrating(True)
+            writer.run("begin")
+        except BaseException:
+            copy.writing.release()
+            raise
+        writer.raw.set_progress_handler(self._should_stop, _STEPS)
+        return self
+
+    def run(self, method: Callable[[], bytes]) -> Effects:
+        """Record a method that returns its encoded result. An exception undoes it."""
+        writer = self._writer
+        writer.doom = ""
+        writer.recording = recording = Recording(self._copy.directory)
+        self.is_finished = True
+        try:
+            writer.run("savepoint command")
+            result = self._copy.run_command(method, ())
+            if self._deferred is not None:
+                self._deferred.check()
+            effects = recording.finish(result)
+            writer.run("release command")
+        except BaseException:
+            if self._can_continue():
+                writer.run("rollback to command")
+                writer.run("release command")
+                self.is_finished = False
+            if _is_caused_by_command(writer.failure):
+                raise writer.failure.__cause__ from None  # type: ignore[misc, union-attr]
+            raise
+        finally:
+            writer.recording = None
+        self.is_finished = not self._can_continue()
+        return effects
+
+    def _can_continue(self) -> bool:
+        """Whether the next command would see all earlier ones, as if they had been committed."""
+        writer = self._writer
+        # After a change of the schema, undoing a savepoint aborts open cursors.
+        return writer.raw.in_transaction and writer.failure is None and not writer.may_have_new_schema
+
+    def __exit__(self, *_: object) -> None:
+        writer = self._writer
+        try:
+            writer.raw.set_progress_handler(None, 0)
+            if _is_caused_by_command(writer.failure):
+                writer.failure = None
+            if writer.raw.in_transaction:
+                writer.run("rollback")
+            if self._migrates:
+                self._copy.set_migrating(False)
+        finally:
+            self._copy.writing.release()
+        if writer.failure is not None:
+            raise writer.failure
+
+
+def _is_caused_by_command(failure: DiskFailure | None) -> bool:
+    cause = None if failure is None else failure.__cause__
+    return not isinstance(cause, OSError | None) and code_of(cause) in _CAUSED_BY_COMMANDS

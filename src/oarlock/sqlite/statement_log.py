@@ -1,0 +1,136 @@
+"""`SqliteLog`: records transactions for the log on the leader, and applies them on every member."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+
+import msgspec
+
+from oarlock.errors import IncompatibleCode
+from oarlock.machine.backends.base import Upgrades
+from oarlock.machine.executed.causes import text_of
+from oarlock.machine.executed.entries import Diverged, Effects, Executed, Subject
+from oarlock.machine.ports import InThread, TakesLong
+from oarlock.machine.versions import at_version
+from oarlock.sqlite.connection import disk_failure
+from oarlock.sqlite.drafts import Draft
+from oarlock.sqlite.migrations import run_upgrade
+from oarlock.sqlite.recording import frames_in
+from oarlock.sqlite.spool import Spool
+from oarlock.sqlite.store import Store
+from oarlock.sqlite.upgrade_checksums import record_of
+from oarlock.sqlite.working_copy import WorkingCopy
+
+
+class SqliteLog:
+    """Implements `oarlock.machine.backends.base.StatementLog`.
+
+    Attributes:
+        fragments: The beginning of a transaction whose last entry has yet to be applied.
+        fragment_term: The term of those fragments. An entry of another term means that they were abandoned.
+        upgrades: Identifies the upgrades that have run: see `oarlock.sqlite.upgrade_checksums`.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.fragments: Spool | None = None
+        self.fragment_term = 0
+        self.has_diverged = False
+        self.upgrades: list[int] = []
+        self._result: bytes | None = None
+        """The result of the entry that a worker thread has just applied."""
+
+    # ---- On the leader
+
+    def draft(self, should_stop: Callable[[], bool]) -> Draft:
+        return Draft(self._store.copy, should_stop)
+
+    def record_schema(self) -> Effects:
+        def create() -> bytes:
+            self._store.run_schema(copy)
+            return b""
+
+        with closing(self._store.load(())) as copy, Draft(copy, lambda: False, migrates=True) as draft:
+            return draft.run(create)
+
+    def record_upgrades(self, upgrades: Upgrades, should_stop: Callable[[], bool]) -> Effects:
+        if not upgrades:
+            return Effects(b"")
+        copy, name = self._store.copy, ""
+
+        def run_all() -> bytes:
+            nonlocal name
+            for version, method in upgrades:
+                name = method.__qualname__
+                with at_version(version):
+                    run_upgrade(copy.writer, method)
+                copy.writer.close_cursors()
+            return msgspec.msgpack.encode([number for each in upgrades for number in record_of(*each)])
+
+        with Draft(copy, should_stop, migrates=True) as draft:
+            try:
+                return draft.run(run_all)
+            except BaseException as error:
+                why = f"{type(error).__name__}: {text_of(error)}"
+                raise IncompatibleCode(f"the upgrade {name} has failed: {why}") from error
+
+    # ---- On every member
+
+    def add_fragment(self, offset: int, data: bytes, term: int) -> None:
+        try:
+            if not offset:
+                self.fragments, self.fragment_term = Spool(self._store.copy.directory), term
+            if self.fragments is not None:
+                self.fragments.append(data)
+        except OSError as error:
+            raise disk_failure(self._store.copy.directory, error) from error
+
+    def replay(self, entry: Executed, index: int) -> bytes:
+        if not entry.takes_long:
+            return self._run(self._store.copy, entry, index) if entry.body else b""
+        result, self._result = self._result, None
+        if result is None:
+            raise TakesLong(partial(self._replay_beside, entry, index))
+        if entry.subject is Subject.UPGRADES:
+            self.upgrades += msgspec.msgpack.decode(result, type=list[int])
+        return result
+
+    async def _replay_beside(self, entry: Executed, index: int, in_thread: InThread) -> list[object]:
+        store = self._store
+        copy = store.load(()) if entry.subject is Subject.SCHEMA else store.copy
+        with copy.frozen_for_queries():
+            self._result = await in_thread(self._run, copy, entry, index)
+        store.replace(copy)
+        return []
+
+    def _run(self, copy: WorkingCopy, entry: Executed, index: int) -> bytes:
+        fragments = None
+        if entry.fragment_bytes:
+            fragments, self.fragments = self.fragments, None
+            if fragments is None or fragments.size != entry.fragment_bytes:
+                raise self._diverged(index, "a part of its transaction is missing")
+
+        def run_statements() -> bytes:
+            for frame in frames_in(fragments, entry.body):
+                for each in frame.statements:
+                    if difference := copy.writer.replay(frame.texts[each.text], each):
+                        raise self._diverged(index, f"{frame.texts[each.text]!r:.200}: {difference}")
+            return frame.result
+
+        try:
+            return copy.replay(run_statements, migrates=entry.subject is not Subject.COMMAND)
+        except sqlite3.IntegrityError as error:
+            raise self._diverged(index, str(error)) from None
+        except OSError as error:
+            raise disk_failure(copy.directory, error) from error
+
+    def _diverged(self, index: int, difference: str) -> Diverged:
+        self.has_diverged = True
+        return Diverged(
+            f"the entry at index {index} has another outcome here than on its leader ({difference}). This "
+            "member takes the state of one that has applied it. If none has, check that they run the SQLite "
+            f"that the leader ran, or restore the result of `oarlock replica backup --until {index - 1}`"
+        )

@@ -1,0 +1,135 @@
+"""`Writer`: the connection of commands, which records their statements and replays those of the log.
+
+Both take the same way through `_perform`. Whatever could make a replay differ fails the command on the
+leader, even if the command catches the error.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from oarlock.errors import UsageError
+from oarlock.sqlite.clock_guards import remove_guards, renew_guards
+from oarlock.sqlite.connection import ROWID_LIMIT, ROWID_TOO_HIGH, Connection, Cursor, code_of
+from oarlock.sqlite.recording import Logged, Outcome, Recording, checksum_of_rows
+from oarlock.sqlite.statements import Statement, examine, plain_parameters
+
+_UNRECORDED = "the command cannot continue after this error in a statement"
+_NO_OUTCOME = (0, 0, 0)
+
+
+class Writer(Connection):
+    """A connection that writes.
+
+    Attributes:
+        recording: Takes the statements of the running command, on the leader.
+    """
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path, writes=True)
+        self.chance = self._rules.chance
+        self.recording: Recording | None = None
+
+    def allow_chance(self, is_allowed: bool) -> None:
+        """Choose between today's rules, and those for commands that run on every member."""
+        if is_allowed != self.chance.is_allowed:
+            (renew_guards if is_allowed else remove_guards)(self.run)
+            self.chance.is_allowed = is_allowed
+
+    def execute(self, sql: str, parameters: Any, *, at_once: bool = False) -> Cursor:
+        statement = examine(sql)
+        if not (statement.may_write and self.chance.is_allowed):
+            self.chance.begin()
+            return super().execute(sql, parameters, at_once=at_once)
+        parameters = plain_parameters(parameters)
+        self._prepare(statement, parameters)
+        drawn: list[Any] = []
+        self.chance.begin(drawn, None, statement.evaluates_definitions)
+        self.doom = _UNRECORDED  # Even a stack overflow must not come between a write and its record.
+        try:
+            cursor, outcome = self._perform(statement, parameters)
+        except (sqlite3.Error, MemoryError) as error:
+            if isinstance(error, sqlite3.ProgrammingError):  # Python has refused to run it.
+                self.doom = ""
+            elif self._rules.error is None and _is_repeatable(error):
+                self._record(statement.sql, parameters, _outcome_of(error), drawn)
+            else:
+                self.doom = f"{_UNRECORDED}: {self._rules.error or error}"
+            self._note_rollback(error, on_conflict=statement.rolls_back)
+            self._examine(error)
+            raise
+        self._record(statement.sql, parameters, outcome, drawn)
+        if outcome[1] >= ROWID_LIMIT:
+            self.doom = ROWID_TOO_HIGH
+            self.check()
+        return cursor
+
+    def run_logged(self, sql: str) -> None:
+        """Run a statement of Oarlock's own that belongs to the command, such as a savepoint."""
+        doom, self.doom = self.doom, self.doom or _UNRECORDED
+        self.run(sql)
+        self._record(sql, None, _NO_OUTCOME, [])
+        self.doom = doom
+
+    def _record(self, sql: str, parameters: Any, outcome: Outcome, drawn: list[Any]) -> None:
+        if self.recording is not None:
+            self.recording.add(sql, parameters, outcome, drawn)
+        self.chance.begin()  # An unfinished SELECT may go on drawing.
+        self.doom = ""
+
+    def replay(self, sql: str, logged: Logged) -> str:
+        """Run a logged statement. Return how its outcome differs, or "". Raises `DiskFailure`."""
+        if logged.parameters is None:
+            self.run(sql)
+            return ""
+        statement = examine(sql)
+        self.may_have_new_schema |= statement.changes_schema
+        self.chance.begin(None, iter(logged.drawn), statement.evaluates_definitions)
+        self._rules.error = None
+        try:
+            _, outcome = self._perform(statement, logged.parameters)
+        except (sqlite3.Error, MemoryError) as error:
+            try:
+                self._examine(error)
+            except UsageError as refusal:
+                return f"it fails: {refusal}"
+            is_same = _outcome_of(error) == logged.outcome and self.raw.in_transaction
+            return "" if is_same else f"it fails: {error}"
+        if outcome == logged.outcome:
+            return ""
+        if logged.outcome[0] < 0:
+            return "it succeeds"
+        if outcome[0] != logged.outcome[0]:
+            return f"it changes {outcome[0]} rows instead of {logged.outcome[0]}"
+        return "it changes other rows"
+
+    def _perform(self, statement: Statement, parameters: Any) -> tuple[Cursor, Outcome]:
+        if statement.verb == "alter":
+            remove_guards(self.run)  # They would keep a column from being dropped.
+        try:
+            cursor, rows = self.raw.execute(statement.sql, parameters), []
+            if cursor.description is not None:
+                with closing(cursor):
+                    rows = cursor.fetchall()
+        finally:
+            self.written.note_statement(statement.sql)
+            if statement.changes_schema:
+                renew_guards(self.run)
+        count, rowid = cursor.rowcount, cursor.lastrowid or 0
+        if count < 0 and not statement.changes_schema:  # `sqlite3` only knows the usual first words.
+            [(count,)] = self.run("select changes()")
+        result = Cursor(rows, cursor.description, count, rowid if count else None)
+        return result, (max(count, 0), rowid, checksum_of_rows(rows))
+
+
+def _outcome_of(error: BaseException) -> Outcome:
+    return -code_of(error), 0, 0
+
+
+def _is_repeatable(error: BaseException) -> bool:
+    """Whether an error depends only on the rows, and neither on unfinished cursors nor on Python's stack."""
+    is_local = code_of(error) in (sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_ABORT, sqlite3.SQLITE_MISUSE)
+    return not (is_local or str(error).startswith(("user-defined function raised", "not authorized")))

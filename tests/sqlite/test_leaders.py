@@ -1,0 +1,233 @@
+"""Running members, of which only the leader runs the commands."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import uuid
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock.library.member import safeguards
+from oarlock.library.member.features import Features
+from oarlock.machine.levels import Since
+from oarlock.raft import transfer
+from tests.polling import PATIENCE, until, until_started
+from tests.sqlite.cluster import Cluster, close_without_snapshot
+from tests.sqlite.members import Bank, IndexedBank
+
+pytestmark = pytest.mark.slow
+
+runs: list[str] = []
+may_end = threading.Event()
+
+
+class Overdrawn(Exception):
+    def __init__(self, missing: int) -> None:
+        super().__init__("too little")
+        self.missing = missing
+
+
+class Till(Bank):
+    FEE = 1
+
+    @oarlock.command
+    def pay(self, waits: bool = False) -> str:
+        self.transfer("ann", "bob", self.FEE, receipt := f"{self.FEE} {uuid.uuid4()}")
+        runs.append(receipt)
+        assert not waits or may_end.wait(PATIENCE)
+        return receipt
+
+    @oarlock.command
+    def refuse(self) -> None:
+        raise Overdrawn(5)
+
+    @oarlock.command
+    def sql(self, text: str, size: int = 0) -> bytes:
+        self.db.execute(text)
+        return bytes(size)
+
+    @oarlock.query
+    def receipts(self) -> list[str]:
+        return [row[-1] for row in self.audit(0)]
+
+
+class DearTill(Till):
+    FEE = 2
+
+
+class IndexedTill(DearTill, IndexedBank, version=2):
+    pass
+
+
+@pytest.fixture(autouse=True)
+def _fresh(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    runs.clear()
+    may_end.clear()
+    yield
+    may_end.set()
+
+
+def runtime_of(replica: Any) -> Any:
+    return replica._access.frontend.runtime
+
+
+async def by_role(replicas: list[Any]) -> list[Any]:
+    """Return the members with the leader first."""
+    await until(lambda: any(each.is_leader for each in replicas))
+    return sorted(replicas, key=lambda each: not each.is_leader)
+
+
+async def test_an_edit_takes_no_answer_back_and_no_command_runs_again(cluster: Cluster, caplog: Any) -> None:
+    replicas = await cluster.start_three(Till)
+    receipts = [await each.submit(Till.pay) for each in replicas]
+    await asyncio.gather(*map(close_without_snapshot, replicas))
+    runs.clear()
+    replicas = await cluster.start_three(DearTill)
+    assert ([await each.query(Till.receipts) for each in replicas], runs) == ([receipts] * 3, [])
+    assert (await replicas[0].submit(Till.pay)).startswith("2 ")
+    assert not any(word in caplog.text for word in ("deterministic", "has changed", "uuid"))
+
+
+async def test_exceptions_and_large_results_reach_a_follower(cluster: Cluster) -> None:
+    leader, follower, _ = await by_role(await cluster.start_three(Till))
+    for each in (leader, follower):
+        with pytest.raises(oarlock.CommandFailed, match="Overdrawn: too little") as raised:
+            await each.submit(Till.refuse)
+        cause = raised.value.__cause__
+        assert (type(cause), cause.missing) == (Overdrawn, 5)
+        assert cause.__traceback__ or "Till.refuse" in cause.__notes__[0]
+    assert await follower.submit(Till.sql, "select 1", 5 << 20) == bytes(5 << 20)
+
+
+async def test_only_renewals_pass_a_slow_command_which_nobody_sees(cluster: Cluster) -> None:
+    leader, follower, other = await by_role(await cluster.start_three(Till, election_timeout=1.0))
+    runtime, locks = runtime_of(leader), other._adapter.extensions.locks
+    async with follower.lock("held", ttl=6):
+        term, grants = (
+            runtime.term,
+            dict(locks.holders("held") or follower._adapter.extensions.locks.holders("held")),
+        )
+        paying = asyncio.ensure_future(follower.submit(Till.pay, True))
+        await until(lambda: runs)
+        await until(lambda: locks.holders("held") not in ({}, grants))
+        assert leader.peek(Till.receipts) == await other.query(Till.receipts) == []
+
+        async def end_after_release() -> None:
+            await until(lambda: any(b"release" in each for each, _ in runtime.sequencer._held))
+            may_end.set()
+
+        ending = asyncio.ensure_future(end_after_release())
+    assert follower.peek(Till.receipts) == [await paying] == runs
+    await ending
+    assert runtime.term == term
+
+
+@pytest.mark.parametrize("succeeds", [True, False])
+async def test_held_calls_take_effect_once_across_a_transfer(
+    cluster: Cluster, succeeds: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, follower, _ = await by_role(await cluster.start_three(Till))
+    runtime = runtime_of(leader)
+    paying = asyncio.gather(*(each.submit(Till.pay, True) for each in (leader, follower, follower)))
+    await until(lambda: runs and len(runtime.sequencer._held) == 3)
+    with monkeypatch.context() as patch:
+        if not succeeds:
+            patch.setattr(transfer, "take_over", lambda raft, message: may_end.set())
+        await asyncio.gather(runtime.transfer_leadership(), return_exceptions=True)
+    may_end.set()
+    assert sorted(await paying) == sorted(await leader.query(Till.receipts))
+    assert (len(runs) > 3) == (not leader.is_leader)
+
+
+async def test_held_calls_count_against_the_limit_of_uncommitted_bytes(cluster: Cluster) -> None:
+    replica = await cluster.start(Till)
+    paying = asyncio.ensure_future(replica.submit(Till.pay, True))
+    await until(lambda: runs)
+    raft = runtime_of(replica).raft
+    with pytest.raises(oarlock.Busy, match="already wait for the leader"):
+        raft.propose([bytes(raft.config.uncommitted_bytes_max)], raft.now)
+    may_end.set()
+    assert [await paying] == runs
+
+
+async def test_a_switch_copies_nothing_and_the_leader_has_the_build_in_force(cluster: Cluster) -> None:
+    old = await cluster.start(Till, "a", "abc", build="old", priority=9)
+    others = [await cluster.start(Till, name, "abc", build="old") for name in "bc"]
+    receipts = [await old.submit(Till.pay)]
+    await until(lambda: old.is_leader)
+    for place, name in enumerate("bc"):
+        await close_without_snapshot(others[place])
+        others[place] = await cluster.start(IndexedTill, name, "abc", build="new")
+        receipts.append(await others[place].submit(Till.pay))
+    await until(lambda: old.status().machine.version == 2)
+    receipts.append(await old.submit(Till.pay))
+    assert (receipts[1][0], receipts[-1][0]) == ("1", "2")
+    assert await old.query(Till.receipts) == receipts
+    await until(lambda: old.machine.receipts() == receipts)
+    with pytest.raises(oarlock.Busy, match="stands by"):
+        old.peek(Till.receipts)
+    assert not any(runtime_of(each).raft.snapshots.newest for each in (old, *others))
+    assert await old.snapshot()
+
+
+async def test_a_failed_upgrade_without_a_build_leaves_the_members_healthy(cluster: Cluster) -> None:
+    class Unique(Till, version=2):
+        @oarlock.upgrade(to=2)
+        def index(self) -> None:
+            self.db.execute("create unique index one on audit (source)")
+
+    replicas = await cluster.start_three(Till)
+    await asyncio.gather(*(each.submit(Till.pay) for each in replicas))
+    await asyncio.gather(*(each.close() for each in replicas))
+    replicas = await cluster.start_three(Unique)
+    await until(lambda: all("UNIQUE" in "".join(each.status().machine.warnings) for each in replicas))
+    await replicas[1].submit(Till.sql, "delete from audit where id > 1")
+    assert await replicas[2].upgrade() == 2
+    assert not replicas[2].status().machine.warnings
+
+
+async def test_a_member_whose_statement_differs_is_quarantined_and_repaired(
+    cluster: Cluster, tmp_path: Any
+) -> None:
+    leader, wrong, _ = await by_role(await cluster.start_three(Till))
+    await wrong.submit(Till.pay)
+    wrong._adapter.backend.store.copy.writer.run("delete from audit")
+    await leader.submit(Till.pay)
+    await until(lambda: wrong.machine.receipts() == runs)
+    assert len([*tmp_path.glob("*/contradicted/*.backup")]) == 1
+
+
+async def test_a_clean_stop_writes_no_large_database_for_a_short_log(cluster: Cluster, tmp_path: Any) -> None:
+    replica = await cluster.start(Till)
+    await replica.submit(Till.sql, "create table big as select zeroblob(5000000)")
+    await replica.snapshot()
+    snapshots, receipt = [*tmp_path.glob("a/snapshots/*")], await replica.submit(Till.pay)
+    await replica.close()
+    assert [*tmp_path.glob("a/snapshots/*")] == snapshots
+    assert await (await cluster.start(DearTill)).query(Till.receipts) == [receipt]
+
+
+@pytest.mark.parametrize("build", [None, "one"])
+async def test_an_existing_cluster_moves_by_upgrade_once_its_checksums_agree(
+    cluster: Cluster, build: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(Features, "_common_level", lambda self: Since.BUILDS)
+        replicas = await cluster.start_three(Till, build=build)
+        await replicas[0].submit(Bank.transfer, "ann", "bob", 1)
+    leader, follower, _ = await by_role(replicas)
+    with pytest.raises(oarlock.CommandFailed, match="call `upgrade"):
+        await follower.submit(Till.sql, "update audit set note = random()")
+    assert "call `upgrade()`" in "".join(follower.status().machine.warnings)
+    leader._adapter.backend.store.copy.writer.run("update accounts set cents = 7 where name = 'eve'")
+    await follower.submit(Bank.transfer, "ann", "bob", 1)
+    await follower.upgrade()
+    assert (follower.status().machine.level, leader.machine.balances()["eve"]) == (Since.STATEMENTS, 1000)
+    await follower.submit(Till.sql, "update audit set note = random()")
+    await until_started(replicas)
+    assert await follower.query(Till.receipts) == await leader.query(Till.receipts)
