@@ -174,7 +174,11 @@ class BuildMembers(ABC):
         return None
 
     def executed(self, process: BuildMember, command: Command) -> None:
-        build, gate = process.build, process.gate
+        build, gate, adapter = process.build, process.gate, process.adapter
+        if adapter.logs_statements:  # Standbys apply the leader's statements too, whatever their code.
+            if adapter.version == adapter.code_version:
+                self.check(process, command)
+            return
         if command.index <= gate.inherited_at and gate.tenure.build == gate.own.name:
             build = self.in_force(process)  # `check` demands the effect that this build would have had.
         if (first := self.executed_by.setdefault(command.index, build)) != build:
@@ -183,7 +187,7 @@ class BuildMembers(ABC):
             raise AssertionError(
                 f"{build} has executed a command of tenure {stamp} in tenure {gate.tenure.number}"
             )
-        if process.adapter.version < process.adapter.code_version:
+        if adapter.version < adapter.code_version:
             raise AssertionError(f"{build} has executed index {command.index} before its upgrades")
         self.check(process, command)
 
