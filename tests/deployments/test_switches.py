@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from oarlock.library.member.admin_requests import send_request
+from oarlock.machine.levels import LEVEL
 from tests.deployments.containers import Containers, Ledger, Release, containers_in
 from tests.older_release import RELEASE, environment_of
 from tests.polling import insist
@@ -182,3 +184,25 @@ def test_a_member_of_0_7_takes_over_again_from_builds_that_fail(tmp_path: Path, 
             till.deploy(till.old, "ba")
             assert till.prices() == [1]
             assert "KeyError" not in containers["a"].log() + containers["b"].log()
+
+
+@pytest.mark.parametrize("builds", [(None, None), ("old", "new")], ids=["plain", "builds"])
+def test_a_database_of_0_7_is_upgraded_under_load(builds, tmp_path: Path, tmp_path_factory) -> None:
+    with containers_in(tmp_path, "abc", ["--threads=3"], request_timeout=25, shared=False) as containers:
+        till, today = Till(containers, TABLES), {name: each.environment for name, each in containers.items()}
+        for each in containers.values():
+            each.environment = each.environment | environment_of(RELEASE, tmp_path_factory)
+        containers.start(old := Release(till.old.source, builds[0]))
+        containers.until_healthy()
+        with containers.load("pay") as till.ledger:
+            till.ledger.until_answered("abc")
+            for name, each in containers.items():
+                each.environment = today[name]
+            till.deploy(old, "abc")
+            assert "still runs each command on every member" in containers["a"].log()
+            send_request(containers["b"].data_dir, "upgrade", 60.0)
+            assert send_request(containers["b"].data_dir, "level", 60.0) == LEVEL
+            by_chance = till.edited.source.replace("(?, 2 * 1)", "(?, 2 + abs(random()) % 2)")
+            till.deploy(Release(by_chance, builds[1]), "abc")
+            till.ledger.until_answered("abc", 10)
+            assert sorted(till.prices()) == [1, 2, 3]

@@ -157,6 +157,7 @@ async def test_one_that_may_have_blocked_another_member_begins_in_a_thread_and_i
 async def test_their_number_is_bounded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slow_queries, "PENDING_MAX", 6)
     replica = await cluster.start(Reports)
+    await replica.wait_for_leader()
     reports = [asyncio.ensure_future(replica.query(Reports.report)) for _ in range(7)]
     with pytest.raises(oarlock.Busy, match="6 slow queries"):
         await reports.pop()

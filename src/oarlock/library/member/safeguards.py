@@ -152,7 +152,7 @@ class Safeguards:
         """Warn while every member runs the commands of a database. Then leave their entries behind."""
         runtime, adapter = self._runtime, self._machine.adapter
         with suppress(Stopped):
-            await runtime.until(lambda: adapter.extensions.level > 0)
+            await runtime.until(lambda: adapter.extensions.level >= Since.BUILT_INS)
             if not adapter.logs_statements:
                 _log.warning("%s", _RUNS_EVERYWHERE)
                 self._machine.note_level()
@@ -351,7 +351,7 @@ class Safeguards:
                 f"{failure}. Nothing has changed: deploy a corrected upgrade, or correct the rows and "
                 "call `upgrade()`"
             )
-        if machine.executor is not None and 0 < machine.extensions.level < Since.STATEMENTS:
+        if machine.executor is not None and Since.BUILT_INS <= machine.extensions.level < Since.STATEMENTS:
             problems.append(_RUNS_EVERYWHERE)
         return MachineStatus(
             version=machine.version,
