@@ -198,6 +198,22 @@ async def test_a_machine_has_long_commands_batches_remote_clients_and_locks(
         assert tokens == [1, 2]
 
 
+async def test_the_batches_of_long_commands_grow_with_the_load(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        "oarlock.runtime.apply_pace.ApplyPace._weight", lambda *_: 1.0
+    )  # A pause resets them.
+    with closing(PortReservation()) as ports:
+        options: Any = {"data_dir": tmp_path, "initial_cluster": {"a": f"http://{HOST}:{ports.take()}"}}
+        async with oarlock.Replica(
+            machine := Slow(), name="a", request_timeout=PATIENCE, **options
+        ) as replica:
+            machine.finish.set()
+            await asyncio.gather(*(replica.submit(b"a") for _ in range(1000)))
+            assert max(machine.sizes) > 50
+
+
 class Orders(Database):
     def __init__(self) -> None:
         super().__init__(Path(os.environ["ORDERS"]))

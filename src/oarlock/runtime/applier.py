@@ -355,6 +355,8 @@ class Applier:
                 self.halt(results)
                 self._hold(ready)
             else:
+                if self.pace is not None and commands:  # They have not kept the event loop.
+                    self.pace.applied(len(commands), 0.0, 0)
                 self._applied(ready, commands, ours, began, results)
             self._process_waiting()
             self.reads.applied(self.raft.applied_index)

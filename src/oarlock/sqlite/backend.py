@@ -90,6 +90,10 @@ class SqliteBackend(Backend):
         self._has_migrated = False
         self.statement_log: SqliteLog = SqliteLog(store)
 
+    @property
+    def is_busy(self) -> bool:
+        return self._is_busy and not self.statement_log.has_diverged  # Such a state goes into quarantine.
+
     def disk_bytes(self) -> int:
         with suppress(OSError):
             return sum(each.stat().st_size for each in self.store.copy.directory.iterdir())
@@ -262,7 +266,7 @@ class SqliteBackend(Backend):
     def _capture(self, head: Iterable[bytes] = ()) -> DatabaseCapture:
         if (failure := self.store.copy.failure) is not None:
             raise CaptureFailed(str(failure)) from failure
-        if self._is_busy and not self.statement_log.has_diverged:  # Such a state goes into quarantine.
+        if self.is_busy:
             raise CaptureFailed("a long command or an upgrade is running, or the database is being compacted")
         try:
             self.store.copy.give_space_back()  # Another capture may have prevented it after the last batch.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
 from bisect import bisect_right
@@ -45,6 +46,7 @@ from oarlock.storage.datadir import DataDir, unusable
 _log = logging.getLogger("oarlock.library")
 
 _REPORTS_MAX = 20
+_POLL_SECONDS = 0.01
 _INITIAL = "INITIAL"
 """The file with the initial state of a `Machine`."""
 _BEGINNING = Snapshot(1, 1, Configuration(voters=(1,)), 1)
@@ -281,11 +283,20 @@ class CheckedMachine:
 
     def capture(self) -> Capture:
         self._check_capturable()
+        if self.adapter.backend.is_busy:
+            return LargeCapture(self._capture_after_entry)
         if self.captures is not None and self.captures.is_needed:
             return LargeCapture(partial(self._capture_large, self.captures))
         with self._noting_failure(), activity("snapshot"):
             capture = self.adapter.capture(whole=self.closing or self.is_snapshot_optional())
         return ChunkSource(partial(self._chunks, capture), capture.close)
+
+    async def _capture_after_entry(self, on_frozen: Callable[[], None]) -> Capture:
+        while self.adapter.backend.is_busy:
+            await asyncio.sleep(_POLL_SECONDS)
+            self._check_capturable()
+        on_frozen()
+        return self.capture()
 
     async def _capture_large(self, captures: LargeCaptures, on_frozen: Callable[[], None]) -> Capture:
         def begin() -> Stepwise[Capture]:

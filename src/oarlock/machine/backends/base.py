@@ -139,6 +139,11 @@ class Backend(ABC):
     def has_sums(self) -> bool:
         """Whether checksums of the state can be computed as a snapshot would restore it."""
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a worker thread is applying an entry to a database, for which a capture has to wait."""
+        return False
+
     def disk_bytes(self) -> int:
         """Return the size of a database, or 0."""
         return 0
