@@ -19,6 +19,7 @@ READERS_OF_TEXTS = {
     "machine/values/reader.py": ["msgspec's"],
     "node/suspect_data.py": ["our own, as 0.1 has stored them"],
     "sqlite/capture.py": ["SQLite's"],
+    "sqlite/writer.py": ["those of `sqlite3` for a callback that had no stack left, which have no code"],
     "tls/error_messages.py": ["OpenSSL's"],
     "transport/joining.py": ["our own, from members of 0.4, which send no code"],
 }

@@ -41,6 +41,17 @@ def assert_replays(leader: Leader) -> None:
 # ---- The same rows as plain SQLite
 
 
+SAVEPOINTS = ["command", "nested", "s0"]
+"""Oarlock uses these names, too."""
+SEARCH = """;
+    create virtual table texts using fts5(body);
+    create virtual table names using fts5(name, content='');
+    create trigger named after insert on parents begin
+        insert into names (rowid, name) values (new.id, new.name);
+    end;
+"""
+
+
 def draw_statement(dice: random.Random) -> str:
     a, b, name = dice.randrange(8), dice.randrange(8), dice.choice("abcdef")
     how = dice.choice(["", "", "or fail", "or ignore", "or replace", "or rollback"])
@@ -61,16 +72,39 @@ def draw_statement(dice: random.Random) -> str:
             dice.choice(["create table extra (n check (date(n) not null))", "drop table extra"]),
             dice.choice(["alter table extra add more", "create unique index one on extra (n)"]),
             "select last_insert_rowid(), changes(), count(*) from children",
+            *[f"savepoint {dice.choice(SAVEPOINTS)}"] * 2,
+            f"{dice.choice(['release', 'rollback to'])} {dice.choice(SAVEPOINTS)}",
         ]
     )
 
 
-def draw_steps(dice: random.Random, depth: int = 0) -> list[Any]:
+def draw_search(dice: random.Random) -> str:
+    key, word = dice.randrange(1, 12), dice.choice("abcdef")
+    return dice.choice(
+        [
+            f"insert into texts values ('{word} {word}{key}')",
+            f"insert into texts (rowid, body) values ({key}, '{word}')",
+            f"insert into texts (rowid, body) values (null, 'a'), ({key}, '{word}')",
+            f"update texts set body = body || ' {word}' where rowid = {key}",
+            f"delete from texts where rowid in (select rowid from texts('{word}') order by rank, 1 limit 1)",
+            f"select rowid, rank from texts('{word}*')",
+            f"select rowid from names('{word}')",
+            "insert into texts (texts) values ('optimize')",
+        ]
+    )
+
+
+def draw_steps(dice: random.Random, draws: list[Any], depth: int = 0) -> list[Any]:
     """Each step is a statement or a nested command, and says whether its error is caught."""
-    return [
-        [draw_steps(dice, depth + 1) if dice.random() < 0.25 > depth / 8 else draw_statement(dice), catches]
-        for catches in dice.choices([True, False], [4, 1], k=dice.randint(1, 4))
-    ]
+    steps = []
+    for catches in dice.choices([True, False], [4, 1], k=dice.randint(1, 4)):
+        is_nested = dice.random() < 0.25 > depth / 8
+        steps.append([draw_steps(dice, draws, depth + 1) if is_nested else dice.choice(draws)(dice), catches])
+    if dice.random() < 0.3:
+        name = dice.choice(SAVEPOINTS)
+        steps.insert(dice.randint(1, len(steps)), [f"rollback to {name}", True])
+        steps.insert(0, [f"savepoint {name}", True])
+    return steps
 
 
 def run_steps(execute: Any, nested: Any, steps: list[Any]) -> list[Any]:
@@ -81,7 +115,7 @@ def run_steps(execute: Any, nested: Any, steps: list[Any]) -> list[Any]:
         except sqlite3.Error as error:
             if not catches:
                 raise
-            seen.append(str(error))
+            seen.append(str(error).rstrip("_"))
     return seen
 
 
@@ -89,22 +123,27 @@ class Plain:
     """Runs commands on plain SQLite. A command that has lost its transaction fails."""
 
     def __init__(self, schema: str) -> None:
+        self.depth = 0
         self.db = sqlite3.connect(":memory:", isolation_level=None)
         self.db.executescript(f"pragma foreign_keys = on; create temp table reset (n); {schema}")
 
     def execute(self, sql: str) -> Any:
         if not self.db.in_transaction:
             raise LookupError
+        if sql.split()[-1] in SAVEPOINTS:  # A nested command has names of its own.
+            sql += "_" * self.depth
         return self.db.execute(sql).fetchall()
 
     def nested(self, steps: list[Any]) -> list[Any]:
         self.execute("savepoint s")
+        self.depth += 1
         try:
             return run_steps(self.execute, self.nested, steps)
         except sqlite3.Error:
             self.execute("rollback to s")
             raise
         finally:
+            self.depth -= 1
             self.execute("release s")
 
     def command(self, steps: list[Any]) -> list[Any] | None:
@@ -127,17 +166,22 @@ class Plain:
 def test_all_members_and_a_replay_get_the_rows_of_plain_sqlite(
     base: Any, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    searches = seed >= 2
+    draws = [draw_statement, *[draw_search] * searches]
+
     class Steps(base):
+        schema = base.schema + SEARCH * searches
+
         @oarlock.command
         def take(self, steps: list[Any]) -> list[Any]:
             return run_steps(self.db.execute, self.take, steps)
 
-    dice, plain = random.Random(seed_or(0) * 4 + seed), Plain(base.schema)
+    dice, plain = random.Random(seed_or(0) * 4 + seed), Plain(Steps.schema)
     monkeypatch.setattr(recording, "FRAGMENT_BYTES", 300 if seed % 2 else 1 << 20)
     leader, follower, outcomes = Leader(Steps()), Follower(Steps()), []
     with closing(plain.db):
         for _ in range(40):
-            batch = [draw_steps(dice) for _ in range(dice.randint(1, 5))]
+            batch = [draw_steps(dice, draws) for _ in range(dice.randint(1, 5))]
             results = leader.apply(*(leader.encode(Steps.take, each) for each in batch))
             for steps, result in zip(batch, results, strict=True):
                 outcomes.append(plain.command(steps))

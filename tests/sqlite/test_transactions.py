@@ -34,11 +34,11 @@ def member(request: pytest.FixtureRequest, kind: type[Member]) -> Member:
 @pytest.mark.parametrize(
     ("sql", "reason"),
     [
-        *((each, "one transaction") for each in ("commit", "END", "begin", "rollback", "savepoint nested")),
+        *((each, "one transaction") for each in ("commit", "END", "begin", "rollback")),
         ("attach ':memory:' as other", "only the main database"),
         ("detach oarlock", "only the main database"),
         ("vacuum", "VACUUM"),
-        ("pragma foreign_keys = on", "pragmas"),
+        ("pragma foreign_keys = off", "pragmas"),
         ("select * from pragma_page_count", "pragmas"),
         ("create temp table t (a)", "temporary"),
         ("create table TEMP.t (a)", "temporary"),
@@ -48,7 +48,7 @@ def member(request: pytest.FixtureRequest, kind: type[Member]) -> Member:
         ("create table oarlock.t (a)", "your own tables"),
         ("drop table oarlock_reset", "your own tables"),
         ("analyze", "INDEXED BY"),
-        ("create virtual table t using fts5(a)", "virtual tables"),
+        ("create virtual table t using fts4(a)", "virtual tables"),
         ("select count(*) from dbstat", "dbstat"),
         ("select random()", "call `upgrade()`"),
         ("select RandomBlob(4)", "call `upgrade()`"),

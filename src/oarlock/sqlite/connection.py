@@ -111,7 +111,6 @@ class Connection:
     Attributes:
         failure: The local error after which every statement fails.
         doom: Why the running command fails whatever it catches, as after INSERT OR ROLLBACK; or "".
-        is_migrating: Whether the statements are those of the schema or of an upgrade.
         may_have_new_schema: Is set by each CREATE, ALTER and DROP.
         dropped: The kinds and names of what an upgrade has dropped explicitly, in lower case.
         written: The tables that the running command has written.
@@ -121,7 +120,6 @@ class Connection:
         self._path, self._writes = path, writes
         self.failure: DiskFailure | None = None
         self.doom = ""
-        self.is_migrating = False
         self.may_have_new_schema = True
         self.dropped: set[tuple[str, str]] = set()
         self._cursors: set[ref[sqlite3.Cursor]] = set()
@@ -140,6 +138,15 @@ class Connection:
             self._rules.override_functions(self.raw)
         else:
             self.run("pragma query_only = on")
+
+    @property
+    def is_migrating(self) -> bool:
+        """Whether the statements are those of the schema or of an upgrade."""
+        return self._rules.is_migrating
+
+    @is_migrating.setter
+    def is_migrating(self, is_migrating: bool) -> None:
+        self._rules.is_migrating = is_migrating
 
     def run(self, sql: str, tolerates: int = sqlite3.SQLITE_OK) -> list[Any]:
         """Run a statement of Oarlock's own, and return its rows; none after an error that it `tolerates`."""
@@ -280,6 +287,12 @@ class Connection:
                 "only a command can change the database: mark the method with @oarlock.command, or put "
                 "initial rows into `schema`"
             ) from None
+        if getattr(cause, "sqlite_errorcode", None) == sqlite3.SQLITE_CORRUPT_VTAB:
+            # The application can cause this, so it would stop one member after the other.
+            raise UsageError(
+                "an FTS5 index does not match its content: correct the triggers that maintain it, and run "
+                "INSERT INTO name (name) VALUES ('rebuild') in a command"
+            ) from cause
         if not isinstance(cause, sqlite3.Error) or code_of(cause) not in _ERRORS_OF_STATEMENTS:
             self.failure = self.failure or disk_failure(self._path, cause)
             raise self.failure

@@ -34,6 +34,8 @@ class Epilogues:
 
 
 def _build(keys: dict[str, str | None], written: frozenset[str] | None) -> str:
+    if written is not None:  # FTS5 keeps its own statements, of which the authorizer hears only once.
+        written |= {f"{name}_{part}" for name in written for part in ("content", "docsize")}
     cases = [
         f"when exists (select 1 from {quoted(name)} where {key} >= {ROWID_LIMIT}) then 'not a rowid'"
         for name in sorted(keys if written is None else {*written, _COUNTERS})

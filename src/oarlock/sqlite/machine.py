@@ -58,7 +58,7 @@ _IMMUTABLE = (
 class Database:
     """The database of a `SqliteMachine`. Commands can change it, and other code can only read it."""
 
-    __slots__ = ("_store",)
+    __slots__ = ("__weakref__", "_store")
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -83,6 +83,11 @@ class Database:
                 f"self.db has no {name!r}, only `execute` and `executemany`: each command is one "
                 "transaction, which Oarlock begins and commits"
             )
+
+
+def store_of(database: Database) -> Store:
+    """Return what lies behind `db`, for Oarlock's adapters."""
+    return database._store
 
 
 class SqliteMachine(StateMachine, Transactional):

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from oarlock.sqlite.connection import Connection
 from oarlock.sqlite.schema import quoted
+from oarlock.sqlite.writer import Writer
 
 _MISSING_PARENTS = """
     select child.name, key."table" from sqlite_schema child, pragma_foreign_key_list(child.name) key
@@ -31,12 +32,12 @@ _Key = set[tuple[str, str, str]]
 """The table, name and collation of each column of a unique index."""
 
 
-def run_upgrade(writer: Connection, upgrade: Callable[[], object]) -> None:
+def run_upgrade(writer: Writer, upgrade: Callable[[], object]) -> None:
     """Run an upgrade in a transaction that has foreign keys off, and check them afterwards."""
     counters, attached = _counters(writer), writer.run(_TRIGGERS_AND_UNIQUE_INDEXES)
     keys = _unique_keys(writer)
     writer.dropped.clear()
-    upgrade()
+    writer.call(upgrade)
     writer.check()
     # A table that replaces another would continue after its highest row, and so reuse deleted keys.
     present = _counters(writer)

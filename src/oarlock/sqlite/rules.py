@@ -39,6 +39,11 @@ _REFUSED_ACTIONS = {
     ),
 }
 _LOCAL_TABLES = {"dbstat", "sqlite_dbpage", "sqlite_stmt", "sqlite_memstat"}
+_DESCRIBING_PRAGMAS = {
+    *("table_info", "table_xinfo", "table_list", "index_list", "index_info", "index_xinfo"),
+    *("foreign_key_list", "foreign_key_check"),
+}
+_ON = {"on", "1", "true", "yes"}
 
 
 class Rules:
@@ -46,26 +51,62 @@ class Rules:
 
     Attributes:
         is_suspended: Whether the statement that is being prepared is Oarlock's own.
+        is_logged: Whether every member runs the present statement.
+        is_migrating: Whether the statements are those of the schema or of an upgrade.
         error: Why a callback has failed. `sqlite3` reports only that one has.
     """
 
     def __init__(self, written: WrittenTables | None) -> None:
         self._written = written
-        self.is_suspended = False
+        self.is_suspended = self.is_logged = self.is_migrating = False
         self.error: BaseException | None = None
         self.chance = Chance()
 
     def authorize(
-        self, action: int, name: str | None, _: str | None, database: str | None, __: object
+        self, action: int, name: str | None, detail: str | None, database: str | None, _: object
     ) -> int:
         if self.is_suspended:
             return sqlite3.SQLITE_OK
         if self._written is not None:
             self._written.note_action(action, name or "")
-        if not (objection := _objection(action, name or "", database)):
+        if self._written is not None and not self.chance.is_allowed:  # compat-data: 0.7
+            objection = _basic_objection(action, name or "", database)
+        elif action == sqlite3.SQLITE_PRAGMA and self._is_needless((name or "").lower(), detail):
+            return sqlite3.SQLITE_IGNORE
+        else:
+            objection = self._objection(action, name or "", (detail or "").lower(), database)
+        if not objection:
             return sqlite3.SQLITE_OK
         self.error = self.error or UsageError(objection)
         return sqlite3.SQLITE_DENY
+
+    def _is_needless(self, pragma: str, value: str | None) -> bool:
+        """Whether a pragma sets foreign keys as Oarlock does anyway: on, except during an upgrade."""
+        return pragma == "foreign_keys" and value is not None and (self.is_migrating or value.lower() in _ON)
+
+    def _objection(self, action: int, name: str, detail: str, database: str | None) -> str:
+        match action:
+            case sqlite3.SQLITE_PRAGMA if database not in (PRIVATE, LOCKED):
+                return self._objection_to_pragma(name.lower(), detail)
+            case sqlite3.SQLITE_READ if name.lower() == "pragma_data_version":
+                return "data_version differs between members: count the changes in a table"
+            case sqlite3.SQLITE_CREATE_VTABLE if database == "main":
+                return "" if detail == "fts5" else f"virtual tables can only use fts5, not {detail}"
+            case sqlite3.SQLITE_SAVEPOINT:  # Those that `Savepoints` accepts do not get here.
+                return "only a command can use a savepoint, in a statement of its own and with a plain name"
+        return _basic_objection(action, name, database)
+
+    def _objection_to_pragma(self, name: str, value: str) -> str:
+        if name in ("quick_check", "data_version"):
+            return ""  # ALTER TABLE and FTS5 run these.
+        if name not in _DESCRIBING_PRAGMAS and (name, value) != ("foreign_keys", ""):
+            return (
+                f"the pragma {name} is not allowed, because Oarlock configures the database itself: use only "
+                "the pragmas that describe tables, such as table_info"
+            )
+        if self.is_logged:
+            return f"a write cannot use pragma_{name}, whose rows may differ between members: read them first"
+        return ""
 
     def override_functions(self, connection: sqlite3.Connection) -> None:
         """Replace the nondeterministic functions, also where a column's default or a trigger calls them."""
@@ -87,7 +128,8 @@ class Rules:
         self.chance.close()
 
 
-def _objection(action: int, name: str, database: str | None) -> str:
+def _basic_objection(action: int, name: str, database: str | None) -> str:
+    """Return why a command that runs on every member may not do something. Old entries depend on this."""
     if action == sqlite3.SQLITE_PRAGMA and name == "quick_check":
         return ""  # ALTER TABLE runs it to test the constraints of a new column.
     # Whatever the syntax, a new temporary object is inserted into that database's schema.

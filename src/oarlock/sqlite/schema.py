@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
-from itertools import zip_longest
+from itertools import pairwise, zip_longest
 from typing import Any, NamedTuple
 
 from oarlock.errors import IncompatibleCode
@@ -15,9 +15,43 @@ _TOKEN = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _SHOWN_TOKENS = 6
+_INTERNAL_TABLES = {"sqlite_sequence", "sqlite_stat1", "sqlite_stat4"}
+_INDEX_SUFFIXES = ("_data", "_idx")
+"""These shadow tables of FTS5 have its index, which is no more a part of the rows than any other index."""
 
 
 def statements_in(schema: str) -> Iterator[str]:
+    """Yield a schema's statements, except for the tables that `.schema` lists but SQLite creates itself."""
+    statements = [*_split(schema)]
+    internal = _INTERNAL_TABLES.union(*map(shadow_tables, statements))
+    for each in statements:
+        match _definition(each):
+            case ["create", "table", name, *_] if name in internal:
+                continue
+        yield each
+
+
+def shadow_tables(sql: str) -> set[str]:
+    """Return the tables in which FTS5 stores the virtual table that a statement creates, if any."""
+    match _definition(sql):
+        case ["create", "virtual", "table", name, "using", "fts5", *options]:
+            content = () if ("content", "=") in pairwise(options) else ("_content",)
+            return {name + suffix for suffix in (*_INDEX_SUFFIXES, "_docsize", "_config", *content)}
+    return set()
+
+
+def _definition(sql: str) -> list[str]:
+    return [name_in(each[0]) for each in find_tokens(sql) if each[0].lower() not in ("if", "not", "exists")]
+
+
+def name_in(token: str) -> str:
+    """Return a name without its quotes, in lower case."""
+    if token[0] in "\"'`[":
+        token = token[1:-1].replace(2 * token[-1], token[-1])
+    return token.lower()
+
+
+def _split(schema: str) -> Iterator[str]:
     """Split a script at those semicolons that end a statement."""
     start = 0
     for token in _TOKEN.finditer(schema):
@@ -61,10 +95,11 @@ class Table(NamedTuple):
 
 
 def tables_of(run: Callable[[str], Iterable[Any]]) -> list[Table]:
-    """Return the tables of a database by name, including the counters of AUTOINCREMENT."""
+    """Return the tables of a database by name, with the counters of AUTOINCREMENT and the content of FTS5."""
     tables = []
     for _, name, kind, _, is_without_rowid, *_ in sorted(run("pragma main.table_list")):
-        if kind == "table" and name != "sqlite_schema":
+        is_content = kind == "shadow" and not name.endswith(_INDEX_SUFFIXES)
+        if is_content or (kind == "table" and name != "sqlite_schema"):
             hidden = {each[1]: each[6] for each in run(f"pragma main.table_xinfo({quoted(name)})")}
             aliases = {"rowid", "_rowid_", "oid"}.difference(map(str.lower, hidden))
             rowid = None if is_without_rowid else min(aliases, default=None)

@@ -9,14 +9,14 @@ from functools import lru_cache
 from typing import Any
 
 from oarlock.errors import UsageError
-from oarlock.sqlite.schema import find_tokens
+from oarlock.sqlite.schema import find_tokens, name_in
 
 _CACHED_STATEMENTS = 256
 _NEVER_WRITE = {
     *("", "select", "values", "explain", "pragma"),
     *("begin", "commit", "end", "rollback", "savepoint", "release", "attach", "detach", "vacuum", "analyze"),
 }
-"""The first words of the statements that only read, and of those that are refused."""
+"""The first words of the statements that change no rows by themselves, or are refused."""
 _NAMED_PARAMETER = re.compile(r"[:@]|(?<![\w$])\$")
 _TEXT_WITH_BOOLEAN_DEFAULT = re.compile(
     r"alter .* add (?:column )?+\S+ \w*(?:text|char|clob).* default [( ]*(?:true|false)\b"
@@ -80,10 +80,7 @@ def _may_write(words: list[str]) -> bool:
 def dropped_by(sql: str) -> tuple[str, str]:
     """Return the kind and the name of what a DROP statement removes, in lower case."""
     words = [each[0].lower() for each in find_tokens(sql)]
-    kind, name = "".join(words[1:2]), words[-1]
-    if name[0] in "\"'`[":
-        name = name[1:-1].replace(2 * name[-1], name[-1])
-    return kind, name
+    return "".join(words[1:2]), name_in(words[-1])
 
 
 def plain_parameters(parameters: Any) -> Sequence[Any] | dict[str, Any]:

@@ -232,7 +232,7 @@ class WorkingCopy:
     def transact(self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
         """Call a command. An exception undoes it, and no other command."""
         if self.is_writing:
-            return self._in_savepoint("nested", method, arguments)
+            return self._in_savepoint("nested", self.writer.call, (method, arguments))
         writer = self.writer
         with self.writing:
             if writer.may_have_new_schema or not (self._is_batch and writer.raw.in_transaction):
@@ -290,6 +290,7 @@ class WorkingCopy:
             definitions = writer.run("select sql from sqlite_schema where sql not null")
             self._may_share = not any(examine(sql).needs_own_transactions for (sql,) in definitions)
             self._epilogues = Epilogues(tables_of(writer.run))
+            writer.full_text.shadows = writer.full_text.present_shadows()
             writer.may_have_new_schema = False
 
     def _in_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
@@ -321,7 +322,7 @@ class WorkingCopy:
         self._is_reset = False
         try:
             self._writing_thread = threading.get_ident()
-            result = method(*arguments)
+            result = writer.call(method, arguments)
         finally:
             self._writing_thread = None
             writer.close_cursors()

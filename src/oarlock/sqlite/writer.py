@@ -7,18 +7,24 @@ leader, even if the command catches the error.
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from oarlock.errors import UsageError
 from oarlock.sqlite.clock_guards import remove_guards, renew_guards
 from oarlock.sqlite.connection import ROWID_LIMIT, ROWID_TOO_HIGH, Connection, Cursor, code_of
+from oarlock.sqlite.full_text import FLUSH, TOUCH_SCHEMA, FullText, sets_option
 from oarlock.sqlite.recording import Logged, Outcome, Recording, checksum_of_rows
+from oarlock.sqlite.savepoints import Savepoints
 from oarlock.sqlite.statements import Statement, examine, plain_parameters
+
+T = TypeVar("T")
 
 _UNRECORDED = "the command cannot continue after this error in a statement"
 _NO_OUTCOME = (0, 0, 0)
+_LOCAL_ERRORS = {sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_ABORT, sqlite3.SQLITE_MISUSE, sqlite3.SQLITE_CORRUPT}
 
 
 class Writer(Connection):
@@ -26,26 +32,58 @@ class Writer(Connection):
 
     Attributes:
         recording: Takes the statements of the running command, on the leader.
+        savepoints: Those of the innermost running command.
     """
 
     def __init__(self, path: Path) -> None:
         super().__init__(path, writes=True)
         self.chance = self._rules.chance
         self.recording: Recording | None = None
+        self.savepoints: Savepoints | None = None
+        self.full_text = FullText(self.run)
 
     def allow_chance(self, is_allowed: bool) -> None:
         """Choose between today's rules, and those for commands that run on every member."""
         if is_allowed != self.chance.is_allowed:
             (renew_guards if is_allowed else remove_guards)(self.run)
             self.chance.is_allowed = is_allowed
+            self.raw.set_authorizer(self._rules.authorize)  # Cached statements have to ask again.
+
+    def call(self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
+        """Call a command or an upgrade, with savepoints of its own. After an exception, undo it."""
+        outer = self.savepoints
+        self.savepoints = own = Savepoints(self._run_checked)
+        try:
+            result = method(*arguments)
+        finally:
+            self.savepoints = outer
+        if own.open:
+            self.check()
+            own.finish()
+        if self.full_text.shadows and outer is None:
+            self._run_checked(*FLUSH)
+        return result
+
+    def _run_checked(self, *statements: str) -> None:
+        self.check()
+        for each in statements:
+            self.run_logged(each)
 
     def execute(self, sql: str, parameters: Any, *, at_once: bool = False) -> Cursor:
         statement = examine(sql)
         if not (statement.may_write and self.chance.is_allowed):
+            is_savepoint = statement.verb in ("savepoint", "release", "rollback") and self.chance.is_allowed
+            if is_savepoint and self.savepoints is not None and self.savepoints.execute(sql):
+                return Cursor((), None)
             self.chance.begin()
             return super().execute(sql, parameters, at_once=at_once)
         parameters = plain_parameters(parameters)
         self._prepare(statement, parameters)
+        if self.full_text.shadows:
+            self.full_text.check(statement.sql)
+            if sets_option(statement.sql):
+                self.may_have_new_schema = True
+                self._run_checked(*TOUCH_SCHEMA)
         drawn: list[Any] = []
         self.chance.begin(drawn, None, statement.evaluates_definitions)
         self.doom = _UNRECORDED  # Even a stack overflow must not come between a write and its record.
@@ -83,7 +121,10 @@ class Writer(Connection):
     def replay(self, sql: str, logged: Logged) -> str:
         """Run a logged statement. Return how its outcome differs, or "". Raises `DiskFailure`."""
         if logged.parameters is None:
-            self.run(sql)
+            try:
+                self.run(sql)
+            except (sqlite3.Error, UsageError) as error:
+                return f"it fails: {error}"
             return ""
         statement = examine(sql)
         self.may_have_new_schema |= statement.changes_schema
@@ -110,14 +151,17 @@ class Writer(Connection):
         if statement.verb == "alter":
             remove_guards(self.run)  # They would keep a column from being dropped.
         try:
+            self._rules.is_logged = True
             cursor, rows = self.raw.execute(statement.sql, parameters), []
             if cursor.description is not None:
                 with closing(cursor):
                     rows = cursor.fetchall()
         finally:
+            self._rules.is_logged = False
             self.written.note_statement(statement.sql)
             if statement.changes_schema:
                 renew_guards(self.run)
+                self.full_text.shadows |= self.full_text.present_shadows()
         count, rowid = cursor.rowcount, cursor.lastrowid or 0
         if count < 0 and not statement.changes_schema:  # `sqlite3` only knows the usual first words.
             [(count,)] = self.run("select changes()")
@@ -131,5 +175,5 @@ def _outcome_of(error: BaseException) -> Outcome:
 
 def _is_repeatable(error: BaseException) -> bool:
     """Whether an error depends only on the rows, and neither on unfinished cursors nor on Python's stack."""
-    is_local = code_of(error) in (sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_ABORT, sqlite3.SQLITE_MISUSE)
+    is_local = code_of(error) in _LOCAL_ERRORS
     return not (is_local or str(error).startswith(("user-defined function raised", "not authorized")))

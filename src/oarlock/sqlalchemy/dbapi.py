@@ -1,0 +1,142 @@
+"""The connections and cursors of PEP 249, on whichever command or query the calling thread runs.
+
+A transaction is a savepoint. As in `sqlite3`, it begins with the first change of rows. So a connection that
+only reads adds nothing to the log, and closing it undoes nothing that others have written meanwhile.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import date
+from typing import Any, NoReturn, Self
+
+from oarlock.errors import UsageError
+from oarlock.sqlite.chance import NEEDS_UPGRADE
+from oarlock.sqlite.connection import Cursor as Result
+from oarlock.sqlite.machine import Database, Parameters
+from oarlock.sqlite.savepoints import Savepoint, Savepoints
+from oarlock.sqlite.statements import examine
+from oarlock.sqlite.store import Store
+
+_NO_RESULT = Result((), None)
+
+
+class Connection:
+    """One user of a state machine's database.
+
+    Attributes:
+        isolation_level: None if each statement commits by itself, as in `sqlite3`.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._store, self._database = store, Database(store)
+        self._transaction: Savepoint | None = None
+        self._is_closed = False
+        self.isolation_level: str | None = ""
+        self.autocommit = -1  # SQLAlchemy's recipe for foreign keys saves and restores this attribute.
+
+    def cursor(self) -> Cursor:
+        return Cursor(self)
+
+    def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
+        return self.cursor().execute(sql, parameters)
+
+    def create_function(self, name: str, *arguments: Any, **options: Any) -> NoReturn:
+        raise UsageError(
+            f"SQL cannot call the Python function {name}, because members apply statements without your "
+            "code: compute the value in the command"
+        )
+
+    def database_for(self, sql: str) -> Database:
+        """Begin a transaction if a statement needs one, and return where to run the statement."""
+        if self._is_closed:
+            raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
+        statement = examine(sql)
+        if (statement.may_write or statement.verb == "savepoint") and (savepoints := self._savepoints()):
+            if not self._store.copy.writer.chance.is_allowed:  # compat-level: 4
+                raise UsageError(f"SQLAlchemy cannot write yet, because {NEEDS_UPGRADE}")
+            if self._transaction is not None:
+                self._owner()
+            elif savepoints.has_transaction:  # Its rollback would undo what this connection commits.
+                raise sqlite3.OperationalError(
+                    "database is locked: another session or connection of this command has uncommitted "
+                    "changes. Commit those first, or use one session"
+                )
+            elif self.isolation_level is not None and not statement.changes_schema:
+                self._transaction = savepoints.begin(None)
+        return self._database
+
+    def commit(self) -> None:
+        if self._transaction is not None:
+            self._owner().release(self._transaction)
+            self._transaction = None
+
+    def rollback(self) -> None:
+        transaction, self._transaction = self._transaction, None
+        if transaction and (savepoints := self._savepoints()) and transaction in savepoints.open:
+            writer = self._store.copy.writer
+            if not (writer.doom or writer.failure):  # Otherwise, the whole command is undone anyway.
+                savepoints.roll_back(transaction)
+                savepoints.release(transaction)
+
+    def close(self) -> None:
+        """Run no SQL, because the garbage collector calls this. An open transaction fails its command."""
+        self._is_closed = True
+
+    def _savepoints(self) -> Savepoints | None:
+        copy = self._store.existing
+        return copy.writer.savepoints if copy is not None and copy.is_writing else None
+
+    def _owner(self) -> Savepoints:
+        savepoints = self._savepoints()
+        if savepoints is None or self._transaction not in savepoints.open:
+            raise UsageError("this transaction belongs to another command: open a session in each command")
+        return savepoints
+
+
+class Cursor:
+    """Runs statements, and has the result of the latest one."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection, self.arraysize = connection, 1
+        self._show(_NO_RESULT)
+
+    def execute(self, sql: str, parameters: Parameters = ()) -> Self:
+        self._show(_NO_RESULT)
+        return self._show(self.connection.database_for(sql).execute(sql, _adapted(parameters)))
+
+    def executemany(self, sql: str, rows: Iterable[Parameters]) -> Self:
+        self._show(_NO_RESULT)
+        return self._show(self.connection.database_for(sql).executemany(sql, map(_adapted, rows)))
+
+    def _show(self, result: Result) -> Self:
+        self._result = result
+        self.description, self.rowcount, self.lastrowid = (
+            result.description,
+            result.rowcount,
+            result.lastrowid,
+        )
+        return self
+
+    def __iter__(self) -> Iterator[Any]:
+        return self._result
+
+    def fetchone(self) -> Any:
+        return self._result.fetchone()
+
+    def fetchmany(self, size: int | None = None) -> list[Any]:
+        return self._result.fetchmany(self.arraysize if size is None else size)
+
+    def fetchall(self) -> list[Any]:
+        return self._result.fetchall()
+
+    def close(self) -> None:
+        self._result = _NO_RESULT
+
+
+def _adapted(parameters: Parameters) -> Parameters:
+    """Convert dates as `sqlite3` does by default. SQLAlchemy relies on that for untyped parameters."""
+    if isinstance(parameters, Mapping):
+        return dict(zip(parameters, _adapted([*parameters.values()]), strict=True))
+    return tuple([str(each) if isinstance(each, date) else each for each in parameters])

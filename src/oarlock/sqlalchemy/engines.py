@@ -1,0 +1,73 @@
+"""`engine`, and the dialect that connects it to a state machine."""
+
+from __future__ import annotations
+
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from oarlock.errors import UsageError
+from oarlock.sqlalchemy.dbapi import Connection
+from oarlock.sqlite.machine import Database, SqliteMachine, store_of
+
+try:
+    from sqlalchemy import Engine, NullPool, create_engine
+    from sqlalchemy.dialects import registry
+    from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+except ImportError as error:
+    raise ImportError('this needs SQLAlchemy 2: run pip install "oarlock[sqlalchemy]"') from error
+
+_engines: WeakKeyDictionary[Database, Engine] = WeakKeyDictionary()
+
+
+def engine(machine: SqliteMachine) -> Engine:
+    """Return the SQLAlchemy engine for the database of a state machine.
+
+    Commands and upgrades can write through it, and other code can only read. Its transactions are
+    savepoints, so an exception still undoes the whole command::
+
+        @oarlock.command
+        def post(self, title: str) -> int:
+            with Session(engine(self)) as session:
+                session.add(post := Post(title=title))
+                session.commit()
+                return post.id
+
+    Raises:
+        UsageError: The argument is no `SqliteMachine`.
+    """
+    if not issubclass(type(machine), SqliteMachine):
+        raise UsageError(
+            f"engine() needs a SqliteMachine, not a {type(machine).__name__}: call engine(self) in one of "
+            "its commands, queries or upgrades"
+        )
+    return _engines.get(machine.db) or _engines.setdefault(machine.db, _create(machine))
+
+
+def _create(machine: SqliteMachine) -> Engine:
+    store = store_of(machine.db)
+    # A reset would let the garbage collector roll back, in any thread and in the middle of any statement.
+    return create_engine(
+        "sqlite+oarlock://", creator=lambda: Connection(store), poolclass=NullPool, pool_reset_on_return=None
+    )
+
+
+class Dialect(SQLiteDialect_pysqlite):
+    """SQLite's usual dialect, without the steps that would configure the connection."""
+
+    driver = "oarlock"
+    supports_statement_cache = True
+
+    def connect(self, *arguments: Any, **options: Any) -> Any:
+        raise UsageError("this URL names no database: use oarlock.sqlalchemy.engine(self)")
+
+    def on_connect(self) -> Any:
+        return None
+
+    def get_isolation_level(self, dbapi_connection: Any) -> Any:
+        return "SERIALIZABLE"
+
+    def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
+        dbapi_connection.isolation_level = None if level == "AUTOCOMMIT" else ""
+
+
+registry.register("sqlite.oarlock", __name__, "Dialect")

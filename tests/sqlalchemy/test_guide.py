@@ -1,0 +1,63 @@
+"""The programs in the guide to SQLAlchemy work as shown."""
+
+from __future__ import annotations
+
+import runpy
+from pathlib import Path
+
+from alembic import command
+from alembic.config import Config
+
+from oarlock.machine.versions import encode_switch
+from tests.sqlite.members import Leader
+from tests.sqlite.test_statement_log import assert_replays
+from tests.test_docs import ROOT, blocks
+
+PAGE = ROOT / "docs/guide/library/sqlalchemy.md"
+BLOG, MIGRATED = blocks(PAGE, "python")
+FIRST = """
+revision, down_revision = "1a6f", None
+def upgrade():
+    key = sa.Column("id", sa.Integer, primary_key=True)
+    posts = op.create_table("posts", key, sa.Column("title", sa.Text))
+    op.create_index("by_title", "posts", ["title"])
+    op.create_table("likes", sa.Column("post", sa.Integer, sa.ForeignKey("posts.id", ondelete="CASCADE")))
+    op.bulk_insert(posts, [{"title": "one"}])
+    op.execute("insert into likes values (1)")
+"""
+SECOND = """
+revision, down_revision = "2b7e", "1a6f"
+def upgrade():
+    with op.get_context().autocommit_block():
+        op.execute("PRAGMA foreign_keys=OFF")
+    with op.batch_alter_table("posts") as batch:
+        batch.add_column(sa.Column("summary", sa.Text, server_default="none"))
+        batch.alter_column("title", nullable=False)
+"""
+
+
+def leader_of(code: str, directory: Path, name: str = "Blog") -> Leader:
+    (path := directory / "program.py").write_text(code)
+    leader = Leader(runpy.run_path(str(path))[name]())
+    assert leader.apply(encode_switch(2)) == [2]
+    return leader
+
+
+def test_the_blog_stores_posts(tmp_path: Path) -> None:
+    leader = leader_of(BLOG, tmp_path)
+    assert [leader.submit(type(leader.machine).post, each) for each in "ab"] == [1, 2]
+    assert leader.machine.titles() == ["a", "b"]
+    assert not leader.adapter.backend.surprises
+    assert_replays(leader)
+
+
+def test_alembic_replaces_a_table_with_one_changed_line_in_its_template(tmp_path: Path) -> None:
+    command.init(Config(tmp_path / "alembic.ini"), str(scripts := tmp_path / "migrations"))
+    old, new = (line[1:] for line in blocks(PAGE, "diff")[0].splitlines())
+    (scripts / "env.py").write_text((scripts / "env.py").read_text().replace(old, new))
+    for name, code in (("first", FIRST), ("second", SECOND)):
+        (scripts / f"versions/{name}.py").write_text(f"import sqlalchemy as sa\nfrom alembic import op{code}")
+    leader = leader_of(MIGRATED, tmp_path)
+    assert leader.apply(encode_switch(3)) == [3]
+    assert leader.rows() == {"alembic_version": [("2b7e",)], "likes": [(1,)], "posts": [(1, "one", "none")]}
+    assert_replays(leader)
