@@ -121,3 +121,13 @@ groups:
         annotations:
           summary: "The file of {{ $labels.instance }} has a problem: {{ $labels.problem }}"
           description: "The member's log and `oarlock replica status` give the reason."
+  # Replicas and ready members with scheduled backups.
+  - name: oarlock-backups
+    rules:
+      - alert: OarlockBackupOverdue
+        expr: max by (job) (oarlock_backup_overdue_seconds{job="oarlock"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A backup is overdue by {{ $value | humanizeDuration }}"
+          description: "`oarlock doctor` and the members' logs give the reason."

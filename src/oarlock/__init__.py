@@ -59,6 +59,7 @@ if TYPE_CHECKING:
         WrongVersion,
     )
     from oarlock.library.applied_commands import AppliedCommand, Gap
+    from oarlock.library.backup_store.settings import Backups
     from oarlock.library.changes import StateChange
     from oarlock.library.consistency.replay import replay
     from oarlock.library.events import ClusterChange
@@ -97,6 +98,7 @@ else:
                 UsageError WrongVersion
             """,
             ".library.applied_commands": "AppliedCommand Gap",
+            ".library.backup_store.settings": "Backups",
             ".library.changes": "StateChange",
             ".library.consistency.replay": "replay",
             ".library.events": "ClusterChange",
@@ -132,6 +134,7 @@ __version__ = "0.7.0"
 
 __all__ = [
     "AppliedCommand",
+    "Backups",
     "Busy",
     "Certificates",
     "ChangeReason",

@@ -14,6 +14,7 @@ tests:
       - {series: 'oarlock_queue_dead_letters{job="oarlock",instance="b",queue="mail"}', values: 0x10 1x10}
       - {series: 'oarlock_certificate_remaining_seconds{job="oarlock",instance="a"}', values: 5200000x10 600000x10}
       - {series: 'oarlock_file_problem{job="oarlock",instance="a",problem="rejected"}', values: 0x10 1x10}
+      - {series: 'oarlock_backup_overdue_seconds{job="oarlock",instance="a"}', values: 0x10 1+60x10}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 10m, exp_samples: []}
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -28,6 +29,7 @@ tests:
           - {labels: '{alertname="OarlockCertificateExpiresSoon"}', value: 1}
           - {labels: '{alertname="OarlockCertificateAboutToFail"}', value: 1}
           - {labels: '{alertname="OarlockFileProblem"}', value: 1}
+          - {labels: '{alertname="OarlockBackupOverdue"}', value: 1}
     alert_rule_test:
       - alertname: OarlockBudgetAlmostUsed
         eval_time: 20m

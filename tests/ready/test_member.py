@@ -59,7 +59,9 @@ class Host:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
             systemd.bind(str(notify))
             systemd.settimeout(PATIENCE)
-            with start(our_unit("oarlock-replica"), Path.cwd(), str(notify), f"PYTHONPATH={ROOT}") as process:
+            with start(
+                our_unit("oarlock-replica"), Path.cwd(), str(notify), f"PYTHONPATH={ROOT}:{ROOT}/src"
+            ) as process:
                 try:
                     while not systemd.recv(100).startswith(until):
                         pass
@@ -106,6 +108,24 @@ def test_queues_and_lock_holders_are_shown(host: Host) -> None:
     assert float(metrics['oarlock_queue_oldest_seconds{queue="mail"}']) > 0
     assert f'oarlock_lock_holder{{holder="{holder}",lock="report"}}' in metrics
     assert round(float(metrics["oarlock_certificate_remaining_seconds"]) / 86400) == 825
+
+
+def test_the_file_schedules_backups_from_which_the_member_comes_back(host: Host) -> None:
+    host.init()
+    edit(MEMBER, "data_dir =", 'backups = {location = "../saved", every = 1, restore = true}\ndata_dir =')
+    shutil.copytree(STATE, "files")
+
+    def is_saved() -> None:
+        assert list(STATE.parent.glob("saved/*.backup"))
+
+    with host.serving(), oarlock.sync.connect(CLIENT, request_timeout=PATIENCE) as cluster:
+        cluster.dict("stock", int).set("oar", 5)
+        insist(is_saved)
+    shutil.rmtree(STATE)
+    shutil.copytree("files", STATE)
+    host.cli(f"replica renew {STATE}")
+    with host.serving(), oarlock.sync.connect(CLIENT, request_timeout=PATIENCE) as cluster:
+        assert cluster.dict("stock", int).get("oar") == 5
 
 
 def test_the_doctor_needs_no_quorum_and_warns_until_certificates_are_renewed(host: Host) -> None:

@@ -171,3 +171,10 @@ def _boolean(name: str, text: str, option: click.Option) -> bool:
         return parse_bool(name.lstrip("-"), text)
     except UsageError as error:
         raise click.BadOptionUsage(name, str(error)) from None
+
+
+class PathOrUrl(click.Path):
+    """A path, or a URL, which stays a string."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return value if "://" in str(value) else super().convert(value, param, ctx)

@@ -53,6 +53,8 @@ class MemberFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     archive_seconds: float | None = None
     archive_bytes: int | None = None
     """These two are fields of `SnapshotPolicy`."""
+    backups: dict[str, Any] | None = None
+    """The fields of `Backups`. A directory is relative to the file."""
     client_tokens: list[str]
     admin_tokens: list[str]
     tls: str

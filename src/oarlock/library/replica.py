@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from os.path import abspath, normpath
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -16,6 +17,8 @@ from oarlock.host.unix import require_unix
 from oarlock.host.web_servers import unless_server_stops
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.applied_commands import AppliedCommands
+from oarlock.library.backup_store.places import is_url, resolved
+from oarlock.library.backup_store.settings import Backups
 from oarlock.library.events import ClusterChanges
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.identity import BootstrapArguments, either_token, own_peer_url
@@ -139,6 +142,8 @@ class Replica(ClusterHandle[M]):
 
         snapshots: When to write a snapshot, and how much of the log to keep. The snapshot policy only applies
             to state machines that have snapshots: derived ones, or those of `snapshot` and `restore`.
+        backups: Where and how often the cluster writes backups, and whether it restores the newest one after
+            the loss of all its data.
         build: Identifies this program's code, such as its Git commit. Only one build then executes each
             command: a member with another build forwards its calls, until a majority has that build and
             it has loaded and migrated the state. The class needs snapshots.
@@ -208,6 +213,7 @@ class Replica(ClusterHandle[M]):
         max_voters: int | None = None,
         bootstrap_expect: int | None = None,
         build: str | None = None,
+        backups: Backups | None = None,
     ) -> None:
         limits = limits or RuntimeLimits()
         if request_timeout is None:
@@ -259,6 +265,7 @@ class Replica(ClusterHandle[M]):
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,
             build=_checked_build(build),
+            backups=_checked_backups(backups, data_dir),
             serving=ServeSettings.of(serve, origin.peer_url, tls, serve_tls, token_file, admin_token_file),
         )
         super().__init__(self._create_access(assembly, shared), machine, request_timeout)
@@ -292,6 +299,7 @@ class Replica(ClusterHandle[M]):
             UsageError: The member cannot listen on its address, a certificate cannot be used, the cluster to
                 join refuses this member, or this object was started before.
             DataDirError: The data directory is in use, not writable, or belongs to another member or cluster.
+                Or this member would found an empty cluster, although there are `backups`.
             IncompatibleCode: The state machine cannot read the snapshot, lacks a logged command, or does not
                 reproduce its result. The error message explains how to recover.
             StorageError: The stored data is damaged.
@@ -525,6 +533,21 @@ def _checked_build(build: object) -> str:
             f"the code, such as a Git commit, not {build!r:.100}"
         )
     return name
+
+
+def _checked_backups(backups: object, data_dir: Path | str | None) -> Backups | None:
+    if backups is None:
+        return None
+    if not isinstance(backups, Backups):
+        raise UsageError("backups must be an oarlock.Backups, as in oarlock.Backups('s3://bucket/shop')")
+    if data_dir is None:
+        raise UsageError(
+            "backups needs a data_dir, from which they are taken and into which they are restored"
+        )
+    location = resolved(str(backups.location), Path())
+    if not is_url(location) and Path(normpath(location)).is_relative_to(abspath(data_dir)):
+        raise UsageError(f"the backups in {location} would be lost with data_dir: choose another location")
+    return msgspec.structs.replace(backups, location=location)
 
 
 def _adapter_for(machine: Any, shared: bool) -> MachineAdapter:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from hashlib import blake2b
 from pathlib import Path
 from typing import cast
 
-from oarlock.library.backups import read_backup
+from oarlock.library.backup_store.store import open_backup
+from oarlock.library.backups import BackupFile
 from oarlock.library.identity import BootstrapArguments, cluster_id, either_token
 from oarlock.node.ports import Bootstrap
 from oarlock.node.restore import TERM, begin_with, create_directory
@@ -35,7 +36,7 @@ def restore(
     above all earlier ones.
 
     Args:
-        backup: A file from `Replica.backup`.
+        backup: A file from `Replica.backup` or `Backups`, as a path or a URL of fsspec.
         data_dir: A new or empty directory.
         token: An older name of `cluster_token`.
 
@@ -47,11 +48,18 @@ def restore(
         StorageError: The backup is damaged, or the disk is full.
     """
     token = either_token(token, cluster_token)
-    backup, origin = Path(backup), BootstrapArguments.of(name, token, initial_cluster or {}, None, None)
+    origin = BootstrapArguments.of(name, token, initial_cluster or {}, None, None)
+    return restore_member(open_backup(backup), Path(data_dir), origin)
+
+
+def restore_member(
+    backup: BackupFile, data_dir: Path, origin: BootstrapArguments, beside: Collection[str] = ()
+) -> int:
+    """Do the work of `restore`, in a directory that may already contain the names in `beside`."""
     bootstrap = cast(Bootstrap, origin.bootstrap)  # never None without `join`
-    saved, chunks = read_backup(backup)
+    saved = backup.snapshot
     digest = blake2b()
-    for chunk in chunks:
+    for chunk in backup.chunks():
         digest.update(chunk)
     # The same on all members, but only if they restore the same backup.
     ids = cluster_id(f"{bootstrap.cluster_id} {saved.index}", [digest.hexdigest()]), bootstrap.member_id
@@ -60,10 +68,10 @@ def restore(
     def build(path: Path) -> None:
         directory = DataDir.open(path, cluster_id=ids[0], member_id=ids[1])
         try:
-            begin_with(directory, snapshot, read_backup(backup)[1], *ids)
+            begin_with(directory, snapshot, backup.chunks(), *ids)
             write_source(RealFiles(), path, ids[0], saved.configuration.history)
         finally:
             directory.close(clean=True)
 
-    create_directory(Path(data_dir), build, label="data_dir")
+    create_directory(data_dir, build, label="data_dir", beside=beside)
     return saved.index

@@ -61,6 +61,7 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _differences,
         _machines,
         _snapshots,
+        _backups,
         _versions,
         _builds,
         _blocked_commits,
@@ -447,6 +448,21 @@ def _snapshots(view: _ClusterView) -> Iterator[Finding]:
         if problem := (machine and machine.snapshot_problem) or status.snapshot.problem:
             text = f"{view.name(status.id)} cannot write a snapshot: {problem}"
             yield warning(text, "fix the cause: the log grows until a snapshot succeeds", status.id)
+
+
+def _backups(view: _ClusterView) -> Iterator[Finding]:
+    known = {it.id: it.machine.backups for it in view.participating if it.machine and it.machine.backups}
+    for member, backups in known.items():
+        if backups.overdue:
+            cause = backups.problem or "it is still being written, or no member can take it"
+            text = f"on {view.name(member)}, a backup is overdue by {backups.overdue:.0f} s: {cause}"
+            yield warning(text, "fix the cause, and use `oarlock replica backup` meanwhile", member)
+        elif backups.problem:
+            text = f"{view.name(member)} has a problem with the backups: {backups.problem}"
+            yield info(text, "no backup is overdue yet: fix the cause", member)
+    if conflict := max((each.conflict for each in known.values()), default=""):
+        advice = "give each cluster a location of its own, and move the other one's files away"
+        yield warning(f"no automatic restore is possible, because {conflict}", advice)
 
 
 def _builds(view: _ClusterView) -> Iterator[Finding]:

@@ -103,6 +103,8 @@ def _machine(status: Status) -> Iterator[Metric]:
         "Whether this member lacks a version to which others could switch.",
         status.name in machine.held_back_by,
     )
+    if (backups := machine.backups) is not None:
+        yield gauge("oarlock_backup_overdue_seconds", "How long a backup has been overdue.", backups.overdue)
     yield gauge("oarlock_machine_halted", "Whether this member is halted.", bool(machine.halted))
     yield gauge(
         "oarlock_machine_quarantined_states", "Diverged states in quarantine.", len(machine.quarantined)

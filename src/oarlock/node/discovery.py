@@ -46,13 +46,16 @@ class Decision(NamedTuple):
     waits_for: str = ""
     agreed: int = 0
     """The digest to publish during the next round."""
+    is_unanimous: bool = False
+    """Whether this member only waits for the founder."""
 
 
-def decide(own: Presence, survey: Survey) -> Decision:
+def decide(own: Presence, survey: Survey, backup: int = 0) -> Decision:
     """Decide for an empty member with `bootstrap_expect`.
 
     Args:
         own: what the member has published during this survey.
+        backup: a digest of the backup that it has found, on which all have to agree as well.
     """
     if decision := _join_or_wait(survey):
         return decision._replace(agreed=own.agreed)  # One late answer must not undo the agreement of all.
@@ -65,11 +68,12 @@ def decide(own: Presence, survey: Survey) -> Decision:
     voters = [each.member for each in empty if each.may_vote]
     if len(voters) < own.expected:
         return Decision(waits_for=f"{own.expected - len(voters)} more of {own.expected} members")
-    digest = _digest(empty)
+    digest = _digest(empty) ^ backup
     if differing := [each.member.label for each in empty if each.agreed != digest]:
-        return Decision(waits_for=f"{listed(differing)} to find the same members", agreed=digest)
+        what = "members and the same backup" if backup else "members"
+        return Decision(waits_for=f"{listed(differing)} to find the same {what}", agreed=digest)
     if voters[0].id != own.member.id:
-        return Decision(waits_for=f"{voters[0].label} to found the cluster", agreed=digest)
+        return Decision(waits_for=f"{voters[0].label} to found the cluster", agreed=digest, is_unanimous=True)
     return Decision(founders=tuple(voters[: own.expected]))
 
 

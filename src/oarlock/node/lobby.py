@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 from msgspec.structs import replace
 
 from oarlock.node import discovery
-from oarlock.node.discovery import Decision
+from oarlock.node.discovery import Decision, Survey
 from oarlock.node.ports import Environment, NodeSettings
 from oarlock.node.survey import canonical, resolve, survey
 from oarlock.raft import NOBODY, Member, NodeId
@@ -42,7 +42,12 @@ class Lobby(HandshakePolicy):
 
     Args:
         member_id: the ID under which it asks to be added.
+
+    Attributes:
+        has_restored: whether `look` has filled the data directory from a backup.
     """
+
+    has_restored = False
 
     def __init__(self, settings: NodeSettings, environment: Environment, member_id: NodeId) -> None:
         self._settings = settings
@@ -69,8 +74,16 @@ class Lobby(HandshakePolicy):
 
     async def look(self) -> Decision:
         """Ask every address once, and decide."""
-        urls, failures = await resolve(self._settings.join, self._environment)
-        now, bootstrap = asyncio.get_running_loop().time(), self._settings.bootstrap
+        result, bootstrap = await self._survey(self._settings.join), self._settings.bootstrap
+        if bootstrap is not None:
+            return discovery.decide_as_initial(bootstrap.cluster_id, bootstrap.configuration.members, result)
+        decision = discovery.decide(self._own, result)
+        self._own = replace(self._own, agreed=decision.agreed)
+        return decision
+
+    async def _survey(self, addresses: tuple[str, ...]) -> Survey:
+        urls, failures = await resolve(addresses, self._environment)
+        now = asyncio.get_running_loop().time()
         self._seen_at.update(dict.fromkeys(urls, now))
         result = await survey(self._seen_at, self._own, self._environment)
         for url in list(self._seen_at):
@@ -83,9 +96,4 @@ class Lobby(HandshakePolicy):
                     self._with_data.discard(url)
             elif url not in self._with_data and now - self._seen_at[url] > REMEMBER_SECONDS:
                 del self._seen_at[url]
-        result = result._replace(silent={**failures, **result.silent})
-        if bootstrap is not None:
-            return discovery.decide_as_initial(bootstrap.cluster_id, bootstrap.configuration.members, result)
-        decision = discovery.decide(self._own, result)
-        self._own = replace(self._own, agreed=decision.agreed)
-        return decision
+        return result._replace(silent={**failures, **result.silent})

@@ -22,6 +22,7 @@ from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageEr
 from oarlock.host.advice import wording
 from oarlock.node import discovery, force_new_cluster, quarantine, rules
 from oarlock.node.background_files import to_completion
+from oarlock.node.backup_lobby import BackupLobby
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.force_new_cluster import locked
@@ -81,6 +82,11 @@ _NO_CLUSTER = (
     "answered, because a silent one may have the data: start those members, or remove their addresses. A DNS "
     "name has to list all members, including those that are not ready. If it has another address for this "
     "member, give that one as peer_url"
+)
+_NO_RESTORE = (
+    "This member founds a cluster only if it can read the location of its backups. If there are any, all "
+    "initial members have to answer, because a silent one may have newer data. To go on without one, use "
+    "`oarlock replica restore`"
 )
 _NO_MAJORITY = (
     "This member has found its cluster, which adds it once a majority of the voters is running: start those "
@@ -556,8 +562,11 @@ class Node:
             has_lobby = settings.add_self and self._environment.surveys
             async with self._lobby().listening() if has_lobby else nullcontext():
                 join_response = await self._join()
-        elif plan.action is Action.DISCOVER:
-            found = await self._discover()
+        elif plan.action is Action.DISCOVER or (
+            plan.action is Action.BOOTSTRAP and self._environment.backups
+        ):
+            if (found := await self._discover()) is None:
+                return await self._open(None)
             if isinstance(found, JoinResponse):
                 join_response = found
             else:
@@ -603,15 +612,18 @@ class Node:
         return token
 
     def _lobby(self) -> Lobby:
-        return Lobby(self._settings, self._environment, newcomer_id(self._draw_id()))
+        arguments = self._settings, self._environment, newcomer_id(self._draw_id())
+        backups = self._environment.backups
+        return Lobby(*arguments) if backups is None else BackupLobby(*arguments, backups)
 
-    async def _discover(self) -> JoinResponse | Bootstrap:
-        """Join the cluster at the addresses in `join`, or else return the one to found."""
+    async def _discover(self) -> JoinResponse | Bootstrap | None:
+        """Join the cluster at the addresses in `join`, or return the one to found; None after a restore."""
         lobby, report, joining = self._lobby(), WaitingLog(), WaitingLog()
         found: JoinResponse | Bootstrap | None = None
         previous, pause = None, _LOOK_SECONDS
         clock = asyncio.get_running_loop().time
-        self._enter(State.JOINING, f"this member looks for its cluster at {', '.join(self._settings.join)}")
+        where = ", ".join(self._settings.join) or "its initial members"
+        self._enter(State.JOINING, f"this member looks for its cluster at {where}")
         async with lobby.listening(), self._waiting_for(None):
             while found is None:
                 began = clock()
@@ -628,7 +640,7 @@ class Node:
                         )
                 else:
                     self._waiting = self._with_address(f"waiting for {decision.waits_for}")
-                    report.waits(self._waiting, _NO_CLUSTER)
+                    report.waits(self._waiting, _NO_CLUSTER if self._settings.join else _NO_RESTORE)
                     pause = min(1.5 * pause, _LOOK_SECONDS_MAX) if decision == previous else _LOOK_SECONDS
                     previous = decision
                     # Slow answers may mean that the members keep each other busy.
@@ -637,7 +649,7 @@ class Node:
         joining.ends("the cluster has added this member")
         self._new_id = 0
         self._enter(State.STARTING)
-        return found
+        return None if lobby.has_restored else found
 
     def _with_address(self, text: str) -> str:
         return f"{text}; this member is at {self._settings.peer_urls[0]}"

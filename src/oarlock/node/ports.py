@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 from random import Random, SystemRandom
 from ssl import SSLContext
@@ -15,6 +15,7 @@ import msgspec
 from oarlock.errors import StorageError
 from oarlock.host.lookups import AddressInfo, look_up
 from oarlock.machine import Machine
+from oarlock.node.refounding import Offer
 from oarlock.node.self_adding import VOTERS_DEFAULT, Callers
 from oarlock.raft import Config, Configuration, Member, NodeId
 from oarlock.runtime.ports import Transport
@@ -104,6 +105,18 @@ class NodeTransport(Transport, Protocol):
         """Accept nothing from a peer until it has repeated the handshake."""
 
 
+class BackupSource(Protocol):
+    """The location of a cluster's scheduled backups."""
+
+    offer: Offer
+
+    def watching(self) -> AbstractAsyncContextManager[None]:
+        """Keep `offer` up to date in the background."""
+
+    async def restore(self, offer: Offer) -> bool:
+        """Fill the data directory, or return False to be asked again. Raises `StorageError`."""
+
+
 OnRoundTrip = Callable[[NodeId, float], None]
 
 
@@ -133,6 +146,8 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a recovered member dials its former peers, over TCP: see `oarlock.node.former_peers`."""
     surveys: bool = False
     """Whether members ask and tell who runs at an address: see `oarlock.node.survey`."""
+    backups: BackupSource | None = None
+    """Consulted before a cluster is founded: see `oarlock.node.refounding`."""
     segment_bytes: int | None = None
     log_options: Callable[[], dict[str, Any]] = dict
     """Returns extra keyword arguments for `DiskStorage`."""

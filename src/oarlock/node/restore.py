@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 UNFINISHED = ".oarlock-restoring"
 """The staging directory. If it exists but the file IDENTITY is missing, a restore was interrupted."""
-_PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, SOURCE, "IDENTITY")
+PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, SOURCE, "IDENTITY")
 """The contents of a data directory, in the order in which they are moved. The lock file is not moved."""
 TERM = 1
 """Term of the restored state. A new cluster starts in the same term: see `oarlock.raft.bootstrap`."""
@@ -65,7 +65,7 @@ def create_directory(target: Path, build: Callable[[Path], T], label: str, besid
         try:
             # Not next to `target`: that may be a volume or a link to one, and its parent may not be writable.
             restored = build(target / UNFINISHED)
-            for name in _PARTS:
+            for name in PARTS:
                 if name != SOURCE or (target / UNFINISHED / name).exists():  # the server needs none
                     (target / UNFINISHED / name).rename(target / name)
             files.sync_dir(target)
@@ -86,7 +86,7 @@ def _clear_unfinished(target: Path) -> None:
     if not unfinished.exists():
         return
     if target / "IDENTITY" not in target.iterdir():  # an unreadable one still marks a member's data
-        for name in _PARTS:
+        for name in PARTS:
             shutil.rmtree(target / name, ignore_errors=True)
             with suppress(FileNotFoundError, IsADirectoryError):
                 (target / name).unlink()

@@ -12,11 +12,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
+import msgspec
 from msgspec.structs import asdict, replace
 
 from oarlock.errors import LOST_DATA, UsageError
 from oarlock.host.addresses import Address, parse_peer_url
 from oarlock.host.advice import READY_MEMBER, worded_for
+from oarlock.library.backup_store.places import resolved
+from oarlock.library.backup_store.settings import Backups
 from oarlock.library.config_files import Credentials, MemberFile, data_path
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess
@@ -57,7 +60,7 @@ def run(config: Path | None, machine: str | None, data_dir: Path | None, log_lev
         data_dir = data_path(str(data_dir), Path())
     if config is not None:
         own = OwnFile(Path(os.path.abspath(config)), partial(_check, str(config), overrides))
-        arguments = _arguments_of(own.first, own.credentials)
+        arguments = _arguments_of(own.first, own.credentials, config.parent)
         machine = machine or own.first.machine
         data_dir = data_dir or data_path(own.first.data_dir, config.parent)
     arguments["data_dir"] = os.path.abspath(data_dir or arguments["data_dir"])
@@ -69,22 +72,34 @@ def run(config: Path | None, machine: str | None, data_dir: Path | None, log_lev
     return run_process(supervise(member, arguments["name"], rejoin, _log), log_level)
 
 
-def _arguments_of(file: MemberFile, credentials: Credentials) -> dict[str, Any]:
-    """Return the arguments of `Replica` that a file stands for."""
+def _arguments_of(file: MemberFile, credentials: Credentials, directory: Path) -> dict[str, Any]:
+    """Return the arguments of `Replica` that a file in a directory stands for."""
     arguments = {key: value for key, value in asdict(file).items() if value is not None}
     del arguments["machine"], arguments["client_tokens"], arguments["admin_tokens"]
     if budget := {
         key: arguments.pop(key) for key in ("archive_seconds", "archive_bytes") if key in arguments
     }:
         arguments["snapshots"] = SnapshotPolicy(**budget)
+    if file.backups is not None:
+        arguments["backups"] = _backups_of(file.backups, directory)
     arguments["tls"] = Certificates(cert_file=credentials, key_file=credentials, trusted_ca_file=credentials)
     arguments["token_file"] = arguments["admin_token_file"] = credentials
     return arguments
 
 
+def _backups_of(fields: dict[str, Any], directory: Path) -> Backups:
+    try:
+        backups = msgspec.convert(fields, Backups)
+    except msgspec.ValidationError as error:
+        raise UsageError(f"the key backups in the member's file is invalid: {error}") from None
+    return replace(backups, location=resolved(str(backups.location), directory))
+
+
 def _check(name: str, overrides: dict[str, Any], file: MemberFile) -> None:
     """Raise `UsageError` if a file has an invalid setting. A `Replica` opens nothing until it is started."""
-    Replica(StateMachine(), **_arguments_of(file, Credentials.fixed(name, file)) | overrides)
+    Replica(
+        StateMachine(), **_arguments_of(file, Credentials.fixed(name, file), Path(name).parent) | overrides
+    )
 
 
 def load_machine(name: str, more_advice: str = "") -> Callable[[], StateMachine]:

@@ -240,6 +240,22 @@ class BuildStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Why the build of a running member cannot come into force, and what to do; otherwise ""."""
 
 
+class BackupStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The scheduled backups, as one member sees them."""
+
+    location: str
+    """Without credentials."""
+    newest: str = ""
+    """The name of this cluster's newest backup there; "" if none is known."""
+    overdue: float = 0.0
+    """For how long a backup has been overdue. It is 0 while the newest one has the present state."""
+    writing: bool = False
+    problem: str = ""
+    """Why this member has failed to list, write or prune the backups; otherwise ""."""
+    conflict: str = ""
+    """Why a restore could not tell which backup is the newest; otherwise ""."""
+
+
 class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The versions of a user-defined state machine, and whether this member can apply its commands."""
 
@@ -265,6 +281,8 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster's feature level, as of this member's applied index; 0 from a member before Oarlock 0.4."""
     build: BuildStatus | None = None
     """None unless the cluster or one of its members has a build."""
+    backups: BackupStatus | None = None
+    """None unless this member has scheduled backups."""
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -20,6 +20,7 @@ from oarlock.errors import RequestError, Stopped
 from oarlock.host.concurrency.background import allow_at_exit, hold
 from oarlock.host.concurrency.threads import Messenger, messenger
 from oarlock.host.web_servers import exit_if_worker_stops
+from oarlock.library.backup_store.settings import Backups
 from oarlock.library.member.monitoring import check_health, make_collector
 from oarlock.library.members import MemberInfo
 from oarlock.library.replica import M
@@ -92,6 +93,7 @@ class Replica(ClusterHandle[M]):
         max_voters: int | None = None,
         bootstrap_expect: int | None = None,
         build: str | None = None,
+        backups: Backups | None = None,
     ) -> None:
         self._replica = AsyncReplica(
             machine,
@@ -117,6 +119,7 @@ class Replica(ClusterHandle[M]):
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,
             build=build,
+            backups=backups,
             shared=shared,
             serve=serve,
             token_file=token_file,

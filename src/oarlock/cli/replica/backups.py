@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
-from oarlock.cli.flags import command
+from oarlock.cli.flags import PathOrUrl, command
 from oarlock.cli.replica.cluster import DIRECTORY, FILE, timeout_option, with_cluster
 from oarlock.cli.runners import interruptible
 from oarlock.errors import OarlockError, StorageError, UsageError
@@ -147,22 +147,22 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
 
 
 @command("restore", short_help="Create a member's data directory from a backup.")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", type=PathOrUrl(exists=True, dir_okay=False, path_type=Path))
 @click.argument("data_dir", type=DIRECTORY, required=False)
 @click.option("--config", type=FILE, help="The member's file, with defaults for DATA_DIR and all options.")
 @click.option("--name", help="The name of this member.")
 @click.option("--initial-cluster", help="All members, as a=http://host:port,b=…")
 @click.option("--token", help="The cluster token that the program uses. [oarlock]")
 def _restore(
-    file: Path,
+    file: Path | str,
     data_dir: Path | None,
     config: Path | None,
     name: str | None,
     initial_cluster: str | None,
     token: str | None,
 ) -> None:
-    """Create DATA_DIR for one member of a new cluster, from the backup FILE."""
-    from oarlock.library.backups import read_backup
+    """Create DATA_DIR for one member of a new cluster, from the backup FILE, which may be a URL."""
+    from oarlock.library.backup_store.store import open_backup
     from oarlock.library.config_files import MemberFile, data_path, read_file
     from oarlock.library.identity import initial_members
     from oarlock.library.restore import restore
@@ -172,7 +172,7 @@ def _restore(
         own = read_file(config, MemberFile)
         data_dir, name = data_dir or data_path(own.data_dir, config.parent), name or own.name
         if not initial_cluster:
-            check_hosts(config, own, read_backup(file)[0].configuration)
+            check_hosts(config, own, open_backup(file).snapshot.configuration)
         initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
     if data_dir is None or name is None or initial_cluster is None:
         raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
@@ -200,14 +200,16 @@ def warn_of(data_dir: Path, request: str, timeout: float) -> None:
             click.echo(f"Warning: {error}", err=True)
 
 
-def show_backup(file: Path, *, as_json: bool = False) -> bool:
-    """Verify and describe a backup of a `Replica`. Return False for any other kind of file."""
-    from oarlock.library.backups import BackupFile
+def show_backup(file: Path | str, *, as_json: bool = False) -> bool:
+    """Verify and describe a backup of a `Replica`. Return False for a local file of another kind."""
+    from oarlock.library.backup_store.store import open_backup
     from oarlock.runtime.status import hexadecimal, moment
 
     try:
-        backup = BackupFile.at(file)
+        backup = open_backup(file)
     except StorageError:
+        if isinstance(file, str):
+            raise
         return False
     backup.verify()
     size, index, label = backup.footer.stored.size, backup.snapshot.index, backup.footer.label

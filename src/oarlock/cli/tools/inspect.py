@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from oarlock.cli.flags import command
+from oarlock.cli.flags import PathOrUrl, command
 from oarlock.cli.quoting import quoted
 from oarlock.errors import StorageError
 
@@ -26,7 +26,7 @@ _NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
 
 
 @command("inspect")
-@click.argument("path", type=click.Path(exists=True, path_type=Path))
+@click.argument("path", type=PathOrUrl(exists=True, path_type=Path))
 @click.option("--bucket", help="Print this bucket of a backup, such as key, lease, authUsers or meta.")
 @click.option(
     "--limit",
@@ -48,7 +48,7 @@ _NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
 @click.option("--outcomes", is_flag=True, help="Run the commands again, and show their results or errors.")
 @click.option("--machine", metavar="MODULE:CLASS", help="The member's class. Implies --outcomes.")
 def inspect_command(
-    path: Path,
+    path: Path | str,
     bucket: str | None,
     summary: bool,
     state: str | None,
@@ -60,7 +60,7 @@ def inspect_command(
 
     PATH is the data directory of a member, which may be running, or an Oarlock or etcd backup. For a Replica
     or a ready member, the commands in its log and its archive are listed. A POINT is an index, a marker such
-    as 1234:5c0e77a1, or a time.
+    as 1234:5c0e77a1, or a time. The backup of a Replica may also be given as a URL.
 
     \b
       oarlock inspect data --summary
@@ -70,6 +70,9 @@ def inspect_command(
     """
     from oarlock.cli.replica.backups import show_backup
 
+    if isinstance(path, str):
+        show_backup(path)
+        return None
     etcd, limit = path / "member" / "snap" / "db", selected["limit"]
     if path.is_dir() and not etcd.exists():
         from oarlock.cli.replica.past import MemberPast

@@ -20,11 +20,13 @@ from oarlock.host.addresses import advertised_urls, is_loopback, parse_peer_url
 from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.background import allow_at_exit
+from oarlock.library.backup_store.settings import Backups
 from oarlock.library.connections import secret_mismatch
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import DEFAULT_TOKEN, BootstrapArguments
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.argument_warnings import warn_about_cluster, warn_if_loopback
+from oarlock.library.member.backup_source import StoreSource
 from oarlock.library.member.handover import when_released
 from oarlock.library.member.listed_address import listed_host
 from oarlock.library.member.monitoring import MoreMetrics, serve_pages
@@ -88,6 +90,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     """See `CheckedMachine.unload`. It is only for a state machine that no application reads directly."""
     guesses_address: bool = False
     """Whether the host in the peer URL is only that of the default route, because no argument has one."""
+    backups: Backups | None = None
 
     def __post_init__(self) -> None:
         needs = "needs tls=oarlock.Certificates(cert_file=…, key_file=…)"
@@ -209,6 +212,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         # The core of a derived class keeps the entries after its snapshot, so it needs them at the start.
         backend = machine.adapter.backend
         rereads = backend.can_snapshot and not backend.is_derived and backend.stage is None
+        backups = StoreSource(self.backups, origin, self.data_dir) if self.backups and self.data_dir else None
         environment = Environment(
             log_options=lambda: {"rereads": rereads},
             make_transport=partial(self._make_transport, ssl_server, ssl_client),
@@ -217,6 +221,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             probes_disk=True,
             watches_former_peers=True,
             surveys=True,
+            backups=backups,
         )
         node = Node(settings, _Embedded(self, machine), environment, describe)
         async with AsyncExitStack() as opened:

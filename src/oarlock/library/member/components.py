@@ -27,6 +27,7 @@ from oarlock.machine import Command, MachineAdapter
 from oarlock.runtime.peer_table import PeerTable
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.status import BackupStatus
 
 
 class Components:
@@ -72,6 +73,7 @@ class Components:
         self.machine = CheckedMachine(
             adapter, data_dir, halted=self._halted, is_suspect=self._is_suspect, build=build
         )
+        self.backup_status: Callable[[], BackupStatus | None] = lambda: None
         self.service: RemoteService | None = None
 
     def _is_suspect(self) -> bool:
@@ -140,7 +142,9 @@ class Components:
         )
         self.builds = builds = Deployment(machine, frontend, table, rollout, safeguards.repair)
         # The runtime is older than everything above, so it cannot get these two as arguments.
-        runtime.machine_status = lambda: replace(safeguards.status(), build=builds.status())
+        runtime.machine_status = lambda: replace(
+            safeguards.status(), build=builds.status(), backups=self.backup_status()
+        )
         runtime.is_watched = frontend.is_watched
 
         safeguards.spawn(parts, table.run)

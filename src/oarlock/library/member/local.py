@@ -34,10 +34,12 @@ from oarlock.library.access import (
     QueryCall,
 )
 from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
-from oarlock.library.backups import back_up, check_target
+from oarlock.library.backups import BackupFile, back_up, check_target
 from oarlock.library.changes import StateChange
 from oarlock.library.consistency.watchdog import Watchdog
+from oarlock.library.in_thread import in_thread
 from oarlock.library.member.assembly import Assembly
+from oarlock.library.member.backup_schedule import BackupSchedule
 from oarlock.library.member.components import Components
 from oarlock.library.member.failure_log import FailureLog
 from oarlock.library.member.features import Restored
@@ -63,6 +65,7 @@ from oarlock.runtime.startup import Step
 from oarlock.runtime.status import Status
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import unusable
+from oarlock.storage.snapshots import snapshot_name
 
 if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
@@ -102,6 +105,11 @@ class LocalAccess(MemberAccess):
         if assembly.build and not machine.can_snapshot:
             raise UsageError(
                 f"build= hands the state over in a snapshot, but {machine.commands.label} has none, because "
+                f"{machine.backend.no_snapshots or '`can_snapshot` is false'}"
+            )
+        if assembly.backups and not machine.can_snapshot:
+            raise UsageError(
+                f"backups= needs snapshots, but {machine.commands.label} has none, because "
                 f"{machine.backend.no_snapshots or '`can_snapshot` is false'}"
             )
         self._machine = machine
@@ -178,6 +186,11 @@ class LocalAccess(MemberAccess):
             if components.service is not None:
                 await components.service.listen(parts)
             parts.push_async_callback(components.builds.before_stop)
+            if self._assembly.backups is not None and data_dir is not None:
+                take = partial(self._snapshot_file, data_dir)
+                schedule = BackupSchedule(runtime, components.machine, self._assembly.backups, take)
+                components.backup_status = schedule.status
+                components.safeguards.spawn(parts, schedule.run)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime = runtime
             self._parts = parts.pop_all()
@@ -364,6 +377,10 @@ class LocalAccess(MemberAccess):
                 return await back_up(runtime, self._machine, backup, self._components.machine.captures)
         except TimeoutError:
             raise RequestTimeout(timeout, False) from None
+
+    async def _snapshot_file(self, data_dir: Path) -> BackupFile:
+        index = await self.snapshot(None, WRITE_SECONDS)
+        return await in_thread(BackupFile.at, data_dir / "snapshots" / snapshot_name(index))
 
     def _check_own_state(self) -> None:
         self.frontend.reads.check_readable()

@@ -122,7 +122,7 @@ def _different_field(one: msgspec.Struct, other: msgspec.Struct) -> str:
             continue
         if name == "guesses_address":  # compat-peer: 0.6, which lacks it
             continue
-        if isinstance(ours, msgspec.Struct) and type(ours) is type(theirs):
+        if isinstance(ours, msgspec.Struct) and type(ours) is type(theirs) and name != "backups":
             return _different_field(ours, theirs)
         return name
     return ""

@@ -1,0 +1,98 @@
+"""Decides from the names of backups which is the newest, and which may be deleted. No clock has a say.
+
+Each backup has a number, one above the highest that its writer has found. A history *succeeds* another if
+both descend from the same founding, and its first backup came after the other's last. Histories without a
+successor are *rivals*, such as production and a copy of it. Only an operator can choose between them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from itertools import pairwise
+from typing import NamedTuple
+
+_NAME = re.compile(
+    r"(\d{6,20})-(\d{8}T\d{6}Z)-([0-9a-f]{1,16})-i(\d{1,20})-s(\d{1,20})-f([0-9a-f]{8})\.backup", re.ASCII
+)
+_RIVALS_SHOWN = 4
+
+
+class Listed(NamedTuple):
+    """What the name of a backup says."""
+
+    number: int
+    log_index: int
+    date: str
+    history: int
+    since: int
+    """The number of its history's first backup, which may have been pruned."""
+    family: int
+    """The lower half of the founded cluster's history ID, which restores and recoveries pass on."""
+
+    @property
+    def name(self) -> str:
+        origin = f"s{self.since}-f{self.family:08x}"
+        return f"{self.number:06}-{self.date}-{self.history:x}-i{self.log_index}-{origin}.backup"
+
+
+def _parse(name: str) -> Listed | None:
+    if (found := _NAME.fullmatch(name)) is None:
+        return None
+    number, date, history, index, since, family = found.groups()
+    listed = Listed(int(number), int(index), date, int(history, 16), int(since), int(family, 16))
+    return listed if listed.name == name else None
+
+
+class Catalog:
+    """The backups among the files of one listing."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        self.names = tuple(names)
+        self._histories: dict[int, list[Listed]] = {}
+        for each in sorted(filter(None, map(_parse, self.names))):
+            self._histories.setdefault(each.history, []).append(each)
+        self._lasts = sorted(each[-1] for each in self._histories.values())
+
+    def newest(self) -> Listed | None:
+        """Return the last backup of all. It is the one to restore, unless there is a `conflict`."""
+        return max(self._lasts, default=None)
+
+    def newest_of(self, history: int) -> Listed | None:
+        return max(self._histories.get(history, ()), default=None)
+
+    def next_of(self, history: int, founded: int, log_index: int, date: str) -> Listed:
+        """Name a new backup, given the history IDs of its cluster and of the one that was founded."""
+        number, last = max((each.number for each in self._lasts), default=0) + 1, self.newest_of(history)
+        return Listed(number, log_index, date, history, last.since if last else number, founded & 0xFFFFFFFF)
+
+    def has_successor(self, last: Listed) -> bool:
+        return any(each.family == last.family and each.since > last.number for each in self._lasts)
+
+    def overtaken(self, history: int) -> Listed | None:
+        """Return a backup that was followed by one of an earlier state, which a single log cannot explain.
+
+        The cluster has then gone back to older disks, or runs beside a copy of its disks.
+        """
+        pairs = pairwise(self._histories.get(history, ()))
+        return max((first for first, second in pairs if first.log_index > second.log_index), default=None)
+
+    def conflict(self) -> str:
+        """Return why no backup is clearly the newest, or ""."""
+        rivals = [each for each in self._lasts if not self.has_successor(each)]
+        if len(rivals) > 1:
+            names = ", ".join(each.name for each in rivals[-_RIVALS_SHOWN:])
+            return f"has backups of {len(rivals)} clusters, whose newest are {names}"
+        if rivals and (ahead := self.overtaken(rivals[0].history)):
+            return f"has backups of two copies of one cluster, such as {ahead.name} and {rivals[0].name}"
+        return ""
+
+    def obsolete(self, new: Listed, keep: int) -> list[Listed]:
+        """Return the backups that may be deleted, now that `new` is verified."""
+        if self.overtaken(new.history):
+            return []
+        older = [each for each in self._histories.get(new.history, ()) if each.number < new.number]
+        # Two members may have written at once, and a state may have been saved twice. Either counts once.
+        indexes = {each.number: each.log_index for each in (*older, new)}
+        oldest_kept = sorted(set(indexes.values()))[-keep:][0]
+        return [each for each in older if each.log_index < oldest_kept]

@@ -1,0 +1,217 @@
+"""The files in a directory, or below a URL of fsspec. Everything here blocks."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+from typing import Any, Protocol, cast
+from urllib.parse import unquote
+
+from oarlock.errors import OarlockError, StorageError, UsageError
+from oarlock.host.redaction import without_passwords
+from oarlock.storage.files import File, RealFiles, drop_cache
+from oarlock.storage.snapshot_file import SYNC_BYTES
+
+Append = Callable[[bytes], object]
+
+_MIB = 1 << 20
+_PART_BYTES, _PARTS_MAX = 5 * _MIB, 9000
+"""S3 takes at most 10,000 parts, of at least this size. An upload holds a few copies of one in memory."""
+_SECRETS = re.compile(r"(?<=://)[^?#]*:.*(?=@)|(?<=://)[^/]*(?=@)|(?<=\?).+")
+_REASON_CHARACTERS_MAX = 300
+
+
+class StoreFailure(StorageError):
+    """The store has failed, which says nothing about the backups in it."""
+
+
+def is_url(location: str) -> bool:
+    return "://" in location and not location.startswith("file://")
+
+
+def shown(location: str) -> str:
+    """Return a location without the user, the password and the query of a URL."""
+    return _SECRETS.sub("***", location) if is_url(location) else location
+
+
+def resolved(location: str, base: Path) -> str:
+    """Return an absolute path, or a URL whose driver is installed. Raises `UsageError`."""
+    if is_url(location):
+        _check_driver(location)
+        return location
+    path = location.removeprefix("file://")
+    if mistyped := re.match(r"""["']?\w{2,}:""", path):  # `Path` drops one of a URL's slashes.
+        raise UsageError(f"{mistyped[0]}…: write a URL as a string with ://, or a directory as ./NAME")
+    return str((base / os.path.expanduser(path)).absolute())
+
+
+def _check_driver(url: str) -> None:
+    try:
+        import fsspec
+
+        fsspec.get_filesystem_class(re.split("::|://", url)[0])
+    except (ImportError, ValueError) as error:
+        raise UsageError(
+            f"{shown(url)}: {error}. A URL needs the extra oarlock[backups], and fsspec's driver for it, "
+            "such as s3fs"
+        ) from None
+
+
+@contextmanager
+def reporting(location: str, action: str) -> Iterator[None]:
+    """Turn whatever a driver raises into a `StoreFailure` without credentials."""
+    try:
+        yield
+    except OarlockError:
+        raise
+    except Exception as error:
+        reason = f"{type(error).__name__}: {error}"
+        for secret in _SECRETS.findall(location):
+            for each in filter(None, (secret, secret.partition(":")[2])):
+                reason = reason.replace(each, "***").replace(unquote(each), "***")
+        reason = re.sub(r"\?\S+", "", without_passwords(" ".join(reason.split())))
+        raise StoreFailure(f"{shown(location)}: cannot {action}: {reason[:_REASON_CHARACTERS_MAX]}") from None
+
+
+class Place(Protocol):
+    """A flat set of files. The methods raise whatever their driver does."""
+
+    def names(self) -> list[str]:
+        """List the files, never from a cache."""
+
+    def size(self, name: str) -> int: ...
+
+    def read(self, name: str, offset: int, size: int) -> bytes: ...
+
+    def create(self, name: str, size: int) -> AbstractContextManager[Append]:
+        """Write a file of about this size durably. After a failure, a part of it may exist."""
+
+    def rename(self, name: str, new_name: str) -> None: ...
+
+    def remove(self, name: str) -> None: ...
+
+
+def place_at(location: str) -> Place:
+    """Return the place for a result of `resolved`. This may connect to it."""
+    return _Url(location) if is_url(location) else _Directory(Path(location))
+
+
+class _Directory:
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._files = RealFiles()
+
+    def names(self) -> list[str]:
+        if not os.path.lexists(self._path):
+            self._path.parent.stat()  # A share that is not mounted must not look empty.
+            return []
+        return os.listdir(self._path)
+
+    def size(self, name: str) -> int:
+        return (self._path / name).stat().st_size
+
+    def read(self, name: str, offset: int, size: int) -> bytes:
+        with (self._path / name).open("rb") as file:
+            file.seek(offset)
+            return file.read(size)
+
+    @contextmanager
+    def create(self, name: str, size: int) -> Iterator[Append]:
+        with suppress(FileExistsError):
+            self._path.mkdir()
+            self._files.sync_dir(self._path.parent)
+        (self._path / name).touch(0o600, exist_ok=False)
+        file, end = self._files.open(self._path / name), 0
+
+        def append(data: bytes) -> None:
+            nonlocal end
+            file.pwrite(data, end)
+            end += len(data)
+            if end % SYNC_BYTES < len(data):  # One large sync would stall a log on the same disk.
+                file.fdatasync()
+                drop_cache(file, end)
+
+        try:
+            yield append
+            file.fdatasync()
+            drop_cache(file, end)  # The verification has to read what was stored.
+        finally:
+            file.close()
+
+    def rename(self, name: str, new_name: str) -> None:
+        self._files.rename(self._path / name, self._path / new_name)
+        self._files.sync_dir(self._path)
+
+    def remove(self, name: str) -> None:
+        (self._path / name).unlink()
+
+
+class _Url:
+    """The name "" stands for the URL itself."""
+
+    def __init__(self, url: str) -> None:
+        from fsspec.core import url_to_fs
+
+        self._system: Any
+        self._system, self._root = url_to_fs(url, skip_instance_cache=True)
+        self._has_buckets = not self._root.startswith("/")
+
+    def _path(self, name: str) -> str:
+        return f"{self._root.rstrip('/')}/{name}" if name else str(self._root)
+
+    def names(self) -> list[str]:
+        if re.search(r"[*?\[]", self._root):  # fsspec would move and delete whatever matches.
+            raise ValueError("its path must not contain a wildcard or a query")
+        self._system.invalidate_cache()
+        with suppress(FileNotFoundError):
+            if paths := self._system.ls(self._root, detail=False):
+                return [each.rpartition("/")[2] for each in paths]
+        if self._has_buckets:  # A mistyped bucket must not look empty.
+            with suppress(PermissionError):  # The key may be limited to its prefix.
+                self._system.info(self._root.partition("/")[0])
+        return []
+
+    def size(self, name: str) -> int:
+        self._system.invalidate_cache()
+        return int(self._system.size(self._path(name)))
+
+    def read(self, name: str, offset: int, size: int) -> bytes:
+        data: bytes = self._system.cat_file(self._path(name), start=offset, end=offset + size)
+        if len(data) > size:
+            raise OSError("the server cannot send a part of a file: download it first")
+        return data
+
+    @contextmanager
+    def create(self, name: str, size: int) -> Iterator[Append]:
+        if not self._has_buckets:
+            self._system.makedirs(self._root, exist_ok=True)
+        part_bytes = max(_PART_BYTES, (size // _PARTS_MAX // _MIB + 1) * _MIB)
+        with self._system.open(self._path(name), "wb", block_size=part_bytes) as file:
+            yield file.write
+
+    def rename(self, name: str, new_name: str) -> None:
+        self._system.mv(self._path(name), self._path(new_name))
+
+    def remove(self, name: str) -> None:
+        self._system.rm_file(self._path(name))
+
+
+def open_in(place: Place, name: str, step: Callable[[], AbstractContextManager[None]]) -> File:
+    """Return as much of a `File` as reading a backup takes. Each access runs inside `step`."""
+
+    class Reader:
+        def size(self) -> int:
+            with step():
+                return place.size(name)
+
+        def read(self, offset: int, size: int) -> bytes:
+            with step():
+                return place.read(name, offset, size)
+
+        def close(self) -> None:
+            """Nothing stays open between two reads."""
+
+    return cast(File, Reader())

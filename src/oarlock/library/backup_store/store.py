@@ -1,0 +1,171 @@
+"""`BackupStore`: lists, adds and prunes the backups at a location, away from the member's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import secrets
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import TypeVar, TypeVarTuple
+
+from oarlock.errors import StorageError
+from oarlock.host.clock import monotonic
+from oarlock.host.concurrency.threads import start_thread
+from oarlock.library.backup_store.catalog import Catalog, Listed
+from oarlock.library.backup_store.places import (
+    Place,
+    StoreFailure,
+    is_url,
+    open_in,
+    place_at,
+    reporting,
+    resolved,
+    shown,
+)
+from oarlock.library.backups import BackupFile, stream_backup
+from oarlock.raft.types import StoredSnapshot
+from oarlock.storage.snapshot_file import Label
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+_RECONNECT_SECONDS = 60.0
+"""How often a failing driver is replaced. Some never reconnect, or read their credentials only once."""
+_UNFINISHED = re.compile(r"unfinished-([0-9a-f]{1,16})-([0-9a-f]{1,16})-[0-9a-f]{16}\.tmp")
+"""The name of an upload, with the IDs of its history and its member."""
+
+
+def open_backup(source: Path | str) -> BackupFile:
+    """Open the backup that a user has named, by its path or URL. Raises `StorageError` or `UsageError`."""
+    if is_url(source := str(source)):
+        return BackupStore(resolved(source, Path())).open("")
+    return BackupFile.at(Path(source.removeprefix("file://")))
+
+
+class BackupStore:
+    """The backups at one location. The methods block, and raise `StorageError`: pass them to `call`.
+
+    Attributes:
+        name: The location without credentials.
+        busy_since: When the running access to the store has begun, by `monotonic`; None without one.
+    """
+
+    def __init__(self, location: str) -> None:
+        self._location = location
+        self.name = shown(location)
+        self.busy_since: float | None = None
+        self._connected: Place | None = None
+        self._connected_at = 0.0
+        self._is_closed = False
+
+    async def call(self, function: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """Run a function in a thread for which neither the member nor the exit of its process waits."""
+        outcome: Future[T] = Future()
+
+        def run() -> None:
+            if outcome.set_running_or_notify_cancel():
+                try:
+                    outcome.set_result(function(*arguments))
+                except Exception as error:
+                    outcome.set_exception(error)
+
+        waiting = asyncio.wrap_future(outcome)
+        start_thread(run, "oarlock-backups")
+        return await waiting
+
+    def close(self) -> None:
+        """Make the running calls fail at their next step. This does not block."""
+        self._is_closed = True
+
+    def _begin(self, action: str) -> None:
+        if self._is_closed:
+            raise StoreFailure(f"{self.name}: cannot {action}, because the member stops")
+        self.busy_since = monotonic()
+
+    @contextmanager
+    def _step(self, action: str) -> Iterator[None]:
+        self._begin(action)
+        try:
+            with reporting(self._location, action):
+                yield
+        except StoreFailure:
+            if monotonic() > self._connected_at + _RECONNECT_SECONDS:
+                self._connected = None
+            raise
+        finally:
+            self.busy_since = None
+
+    def _place(self) -> Place:
+        if self._connected is None:
+            with self._step("connect"):
+                self._connected, self._connected_at = place_at(self._location), monotonic()
+        return self._connected
+
+    def path_of(self, name: str) -> str:
+        """Return what messages call a file."""
+        return f"{self.name.rstrip('/')}/{name}" if name else self.name
+
+    def catalog(self) -> Catalog:
+        place = self._place()
+        with self._step("list the backups"):
+            return Catalog(place.names())
+
+    def open(self, name: str) -> BackupFile:
+        step = partial(self._step, f"read {name or 'the backup'}")
+        return BackupFile(self.path_of(name), partial(open_in, self._place(), name, step))
+
+    def content_of(self, listed: Listed) -> StoredSnapshot | None:
+        """Return the metadata of a backup, or None if its end is missing or damaged."""
+        try:
+            return self.open(listed.name).footer.stored
+        except StoreFailure:
+            raise
+        except StorageError:
+            return None
+
+    def add(self, new: Listed, source: BackupFile, label: Label, member: int) -> bool:
+        """Upload a backup and read it back. Only then it gets its name, unless another member was faster."""
+        place, stored = self._place(), source.footer.stored
+        temporary = f"unfinished-{new.history:x}-{member:x}-{secrets.token_hex(8)}.tmp"
+        with suppress(StoreFailure):  # A store that forbids deletions still gets its backups.
+            self._remove(_unfinished(self.catalog(), new.history, member))
+        try:
+            with self._step("write a backup"), place.create(temporary, stored.size) as append:
+                stream_backup(append, source.snapshot, self._watched(source.chunks()), label)
+            self.open(temporary).verify()
+            last = self.catalog().newest_of(new.history)
+            if last is not None and last.number >= new.number:
+                return False
+            with self._step("name the new backup"):
+                place.rename(temporary, new.name)
+        finally:
+            with suppress(Exception):  # Usually, it is gone. Otherwise, the next backup deletes it.
+                place.remove(temporary)
+        if self.content_of(new) != stored:
+            raise StorageError(f"{self.path_of(new.name)}: the store has damaged this backup")
+        return True
+
+    def _watched(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        for chunk in chunks:
+            self._begin("write a backup")
+            yield chunk
+
+    def prune(self, new: Listed, keep: int, before: Catalog) -> None:
+        """Delete what a verified backup has made obsolete, including the uploads that began before it."""
+        obsolete = [each.name for each in self.catalog().obsolete(new, keep)]
+        self._remove([*obsolete, *_unfinished(before, new.history)])
+
+    def _remove(self, names: Iterable[str]) -> None:
+        for name in names:
+            with self._step(f"delete {name}"), suppress(FileNotFoundError):
+                self._place().remove(name)
+
+
+def _unfinished(catalog: Catalog, history: int, member: int | None = None) -> Iterator[str]:
+    for found in filter(None, map(_UNFINISHED.fullmatch, catalog.names)):
+        if int(found[1], 16) == history and member in (None, int(found[2], 16)):
+            yield found[0]

@@ -1,0 +1,244 @@
+"""`BackupSchedule`: writes a backup whenever the store lacks a recent one.
+
+The store is the only record of the schedule, so nothing is logged, and nothing has to be handed over. Every
+member looks at it. When a backup is due, they take their turns a moment apart, and hold back while one says
+that it is writing. So a member that stands by, cannot reach the store or runs an earlier release is passed
+over. Turns only save work: two members that write at once do no harm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+
+import msgspec
+
+from oarlock.errors import Busy, StorageError
+from oarlock.host.clock import monotonic
+from oarlock.library.backup_store.catalog import Catalog, Listed
+from oarlock.library.backup_store.settings import Backups
+from oarlock.library.backup_store.store import BackupStore
+from oarlock.library.backups import BackupFile
+from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.node.history import logged_id
+from oarlock.raft import NodeId
+from oarlock.raft.types import StoredSnapshot
+from oarlock.runtime.peer_messages import send, subscribe
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.status import BackupStatus
+from oarlock.storage.snapshot_file import Label
+
+_log = logging.getLogger("oarlock.library")
+
+LOOK_SECONDS = 60.0
+"""The longest time between two listings. An idle cluster, too, has to notice that its backup is gone."""
+_TICK_SECONDS, _TICK_SECONDS_MIN = 0.5, 0.05
+_TURN_TICKS = 4
+"""The distance between two members' turns, and for how long one holds back after another has spoken."""
+_STALL_SECONDS = 60.0
+"""A member whose store has not responded for this long no longer holds the others back."""
+_RETRY_SECONDS, _RETRY_SECONDS_MAX = 5.0, 600.0
+GRACE_SECONDS_MIN, _GRACE_SECONDS_MAX = 10.0, 3600.0
+"""A backup may take one period, within these limits, before it is overdue."""
+_SKEW_SECONDS = 60.0
+_DATE = "%Y%m%dT%H%M%SZ"
+
+
+class Writing(msgspec.Struct, frozen=True, tag="backup"):
+    """An out-of-band message that a member repeats while it writes a backup."""
+
+
+class BackupSchedule:
+    """One member's part in the scheduled backups.
+
+    Args:
+        take_snapshot: Returns a snapshot with every command that was acknowledged before the call.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        machine: CheckedMachine,
+        settings: Backups,
+        take_snapshot: Callable[[], Awaitable[BackupFile]],
+    ) -> None:
+        self._runtime = runtime
+        self._machine = machine
+        self._settings = settings
+        self._take_snapshot = take_snapshot
+        self._store = BackupStore(str(settings.location))
+        self._tick = max(min(_TICK_SECONDS, settings.every / 10), _TICK_SECONDS_MIN)
+        self._catalog = Catalog(())
+        self._newest: Listed | None = None
+        """This history's newest backup, unless a restore would not get this cluster's state from it."""
+        self._content: StoredSnapshot | None = None
+        self._covered = 0
+        """The index up to which the state is known to be that of the newest backup."""
+        self._written_at = self._looked_at = self._heard_at = -math.inf
+        self._due_since: float | None = None
+        self._is_writing = False
+        self._problem = self._conflict = self._unpruned = ""
+        subscribe(runtime, Writing, self._hear)
+
+    def _hear(self, sender: NodeId, message: Writing) -> None:
+        self._heard_at = monotonic()
+
+    def status(self) -> BackupStatus:
+        stall = f"{self._store.name} does not respond" if self._is_stalled() else ""
+        return BackupStatus(
+            location=self._store.name,
+            newest="" if self._newest is None else self._newest.name,
+            overdue=self._overdue(),
+            writing=self._is_writing,
+            problem=stall or self._problem or self._unpruned,
+            conflict=self._conflict,
+        )
+
+    def _overdue(self) -> float:
+        grace = min(max(self._settings.every, GRACE_SECONDS_MIN), _GRACE_SECONDS_MAX)
+        return 0.0 if self._due_since is None else max(monotonic() - self._due_since - grace, 0.0)
+
+    def _is_stalled(self) -> bool:
+        since = self._store.busy_since
+        return since is not None and monotonic() > since + _STALL_SECONDS
+
+    async def run(self) -> None:
+        """Keep the schedule until cancelled. No failure of a backup stops the member."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._work())
+                while True:  # This goes on while the store hangs.
+                    self._note_if_due()
+                    if self._is_writing and not self._is_stalled():
+                        send(self._runtime, Writing(), self._runtime.others)
+                    await asyncio.sleep(self._tick)
+        finally:
+            self._store.close()
+
+    def _note_if_due(self) -> None:
+        adapter = self._machine.adapter
+        last_run = adapter.last_run.copy()  # A worker thread may be applying commands.
+        # A restore ends all locks and sessions, so their renewals are not worth a backup.
+        changes = [index for name, index in last_run.items() if not name.startswith(BUILT_IN)]
+        if self._machine.gate.is_in_force:  # A member that stands by cannot compare what it has loaded.
+            changes.append(adapter.replaced_at)
+        has_changed = max(changes, default=0) > self._covered
+        if not has_changed or monotonic() < self._written_at + self._settings.every:
+            self._due_since = None
+        elif self._due_since is None:
+            self._due_since = monotonic()
+
+    async def _work(self) -> None:
+        runtime, every, pause = self._runtime, self._settings.every, 0.0
+        while not (runtime.failed.done() or runtime.removed.done()):
+            try:
+                if self._has_turn() or monotonic() >= self._looked_at + min(every, LOOK_SECONDS):
+                    await self._look()
+                    if self._has_turn():
+                        await self._write()
+                    if self._due_since is None:
+                        self._problem, pause = "", 0.0
+            except Exception as error:
+                if str(error) != self._problem:
+                    _log.warning("the scheduled backups have a problem, and are retried: %s", error)
+                self._problem = str(error)
+                pause = min(2 * pause or _RETRY_SECONDS, every, _RETRY_SECONDS_MAX)
+                # Each of the others gets its turn first, because only this member may have the problem.
+                await asyncio.sleep(max(pause, (len(runtime.others) + 2) * _TURN_TICKS * self._tick))
+            await asyncio.sleep(self._tick)
+
+    def _has_turn(self) -> bool:
+        runtime, machine = self._runtime, self._machine
+        if self._due_since is None or not (machine.is_verified and machine.gate.may_snapshot):
+            return False
+        # A snapshot that the majority's code cannot read would hinder a rollback.
+        is_canary = machine.adapter.backend.provisional or machine.adapter.backend.awaits_peers
+        if (is_canary or not (runtime.leader_id and logged_id(runtime.raft))) and not self._overdue():
+            return False
+        members = [runtime.node_id, *filter(runtime.is_connected, runtime.others)]
+        members.sort(key=lambda each: (each == runtime.leader_id, each))  # The leader has the most to do.
+        turn = _TURN_TICKS * self._tick
+        free_since = max(self._due_since, self._heard_at + turn)
+        return monotonic() >= free_since + members.index(runtime.node_id) * turn
+
+    async def _look(self) -> None:
+        """Find out which backup this cluster has."""
+        store = self._store
+        self._catalog = catalog = await store.call(store.catalog)
+        conflict = catalog.conflict() and f"{store.name} {catalog.conflict()}"
+        if conflict and not self._conflict:
+            _log.warning("%s: give each cluster a location of its own", conflict)
+        self._conflict = conflict
+        newest = catalog.newest_of(logged_id(self._runtime.raft))
+        if newest is None or await self._is_misleading(newest):
+            self._adopt(None, None)
+        else:
+            content = await store.call(store.content_of, newest)
+            self._adopt(newest if content else None, content)
+        self._looked_at = monotonic()
+
+    async def _is_misleading(self, newest: Listed) -> bool:
+        """Whether a restore would take a copy's state for this cluster's. A new backup reveals that."""
+        if newest.log_index > self._runtime.commit_index and self._machine.is_verified:
+            await self._runtime.barrier()
+            return newest.log_index > self._runtime.commit_index
+        return self._catalog.has_successor(newest)
+
+    def _adopt(self, newest: Listed | None, content: StoredSnapshot | None) -> None:
+        if newest is None:
+            self._covered, self._written_at = 0, -math.inf
+        elif newest != self._newest:
+            # A backup that has appeared since the last look is no older than that, whatever its date says.
+            earliest = self._looked_at if self._newest and newest > self._newest else -math.inf
+            self._covered, self._written_at = newest.log_index, max(monotonic() - _age_of(newest), earliest)
+            self._due_since = None
+        self._newest, self._content = newest, content
+        self._note_if_due()
+
+    async def _write(self) -> None:
+        self._is_writing = True
+        send(self._runtime, Writing(), self._runtime.others)
+        try:
+            if not (history := logged_id(self._runtime.raft)):
+                raise Busy("the cluster has no history ID yet, for which all members have to run once")
+            source = await self._take_snapshot()
+            ours, theirs = source.footer.stored, self._content
+            if theirs is not None and (ours.size, ours.checksum) == (theirs.size, theirs.checksum):
+                self._covered = source.snapshot.index  # Loading a snapshot has looked like a change.
+                self._note_if_due()
+            else:
+                await self._upload(source, history)
+        finally:
+            self._is_writing = False
+
+    async def _upload(self, source: BackupFile, history: int) -> None:
+        store, extensions, began = self._store, self._machine.adapter.extensions, monotonic()
+        label = Label(int(time.time()), extensions.tenure.build)
+        date = f"{datetime.fromtimestamp(label.date, UTC):{_DATE}}"
+        new = self._catalog.next_of(history, extensions.epoch.origin or history, source.snapshot.index, date)
+        if not await store.call(store.add, new, source, label, self._runtime.node_id):
+            return
+        _log.info("wrote the backup %s", store.path_of(new.name))
+        self._newest, self._content, self._due_since = new, source.footer.stored, None
+        self._covered, self._written_at = new.log_index, began
+        try:
+            await store.call(store.prune, new, self._settings.keep, self._catalog)
+            self._unpruned = ""
+        except StorageError as error:
+            _log.warning("%s", error)
+            self._unpruned = str(error)
+
+
+def _age_of(backup: Listed) -> float:
+    """Return the seconds since a backup's date. A date in the future must not suspend the schedule."""
+    with suppress(ValueError):
+        age = time.time() - datetime.fromisoformat(backup.date).timestamp() - 1  # The date is rounded down.
+        if age > -_SKEW_SECONDS:
+            return max(age, 0.0)
+    return math.inf

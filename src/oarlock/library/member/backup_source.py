@@ -1,0 +1,110 @@
+"""`StoreSource`: tells a member without data what its backups' location has, and restores from there."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from oarlock.errors import DataDirError, DiskFailure, StorageError
+from oarlock.host.timeouts import wait_for
+from oarlock.library.backup_store.places import StoreFailure
+from oarlock.library.backup_store.settings import Backups
+from oarlock.library.backup_store.store import BackupStore
+from oarlock.library.identity import BootstrapArguments, initial_members
+from oarlock.library.restore import restore_member
+from oarlock.node.force_new_cluster import locked
+from oarlock.node.refounding import Offer
+from oarlock.node.restore import PARTS
+from oarlock.storage import RealFiles
+
+_log = logging.getLogger("oarlock.library")
+
+_LIST_SECONDS = 2.0
+_FIRST_SECONDS = 0.2
+"""How long a start waits for the first listing before it asks its peers."""
+_VOLUMES = "If this member's volume is missing, mount it"
+_BY_HAND = "restore a backup of your choice with `oarlock replica restore`"
+
+
+class StoreSource:
+    """Implements `oarlock.node.ports.BackupSource`."""
+
+    def __init__(self, settings: Backups, origin: BootstrapArguments, data_dir: Path) -> None:
+        self._settings = settings
+        self._origin = origin
+        self._data_dir = data_dir
+        self._store: BackupStore
+        self.offer = Offer()
+
+    @asynccontextmanager
+    async def watching(self) -> AsyncIterator[None]:
+        self._store = store = BackupStore(str(self._settings.location))
+        self.offer, listed = Offer(unknown=f"{store.name} has not responded yet"), asyncio.Event()
+
+        async def watch() -> None:
+            while True:
+                self.offer = await store.call(self._read_offer)
+                listed.set()
+                await asyncio.sleep(_LIST_SECONDS)
+
+        task = asyncio.create_task(watch())
+        try:
+            with suppress(TimeoutError):
+                await wait_for(listed.wait(), _FIRST_SECONDS)
+            yield
+        finally:
+            task.cancel()
+            store.close()
+
+    def _read_offer(self) -> Offer:
+        try:
+            catalog = self._store.catalog()
+        except StoreFailure as error:
+            return Offer(unknown=str(error))
+        if (newest := catalog.newest()) is None:
+            return Offer()
+        path, refusal = self._store.path_of(newest.name), ""
+        if conflict := catalog.conflict():
+            refusal = (
+                f"{self._store.name} {conflict}. {_VOLUMES}. Otherwise, compare them with `oarlock inspect`, "
+                f"and move the wrong cluster's files away, or {_BY_HAND}"
+            )
+        elif not self._settings.restore:
+            refusal = (
+                f"a cluster has left backups, of which {path} is the newest. {_VOLUMES}. If all data is "
+                f"lost, set restore=True on all members, or {_BY_HAND}. For a new, empty cluster, "
+                "choose another location"
+            )
+        return Offer(newest.name, path, newest.log_index, refusal)
+
+    async def restore(self, offer: Offer) -> bool:
+        try:
+            return await self._store.call(self._restore, offer)
+        except StoreFailure as error:
+            _log.warning("the restore is retried: %s", error)
+            await asyncio.sleep(_LIST_SECONDS)
+            return False
+        except (DataDirError, DiskFailure):
+            raise
+        except StorageError as error:
+            raise StorageError(
+                f"{error}. It is the newest backup, so no cluster is founded. To go back to the one before, "
+                "and lose the writes between them, move this file away"
+            ) from None
+
+    def _restore(self, offer: Offer) -> bool:
+        if self._read_offer() != offer:
+            return False
+        origin, data_dir = self._origin, self._data_dir
+        if not origin.members:  # With `bootstrap_expect`, the others join this member.
+            origin = replace(origin, members=initial_members({origin.name: origin.peer_url}, origin.token))
+        _log.warning("no member has data, so this one restores %s", offer.path)
+        with locked(RealFiles(), data_dir, create=True):
+            beside = {each.name for each in data_dir.iterdir()}.difference(PARTS)
+            restore_member(self._store.open(offer.name), data_dir, origin, beside)
+        return True
