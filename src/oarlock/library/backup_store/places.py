@@ -11,6 +11,7 @@ from typing import Any, Protocol, cast
 from urllib.parse import unquote
 
 from oarlock.errors import OarlockError, StorageError, UsageError
+from oarlock.host.concurrency.threads import has_greenlets
 from oarlock.host.redaction import without_passwords
 from oarlock.storage.files import File, RealFiles, drop_cache
 from oarlock.storage.snapshot_file import SYNC_BYTES
@@ -20,6 +21,8 @@ Append = Callable[[bytes], object]
 _MIB = 1 << 20
 _PART_BYTES, _PARTS_MAX = 5 * _MIB, 9000
 """S3 takes at most 10,000 parts, of at least this size. An upload holds a few copies of one in memory."""
+_S3_SECONDS = 300
+"""A server may be silent while it assembles or copies a large file, and s3fs would give up after 15 s."""
 _SECRETS = re.compile(r"(?<=://)[^?#]*:.*(?=@)|(?<=://)[^/]*(?=@)|(?<=\?).+")
 _REASON_CHARACTERS_MAX = 300
 
@@ -40,7 +43,7 @@ def shown(location: str) -> str:
 def resolved(location: str, base: Path) -> str:
     """Return an absolute path, or a URL whose driver is installed. Raises `UsageError`."""
     if is_url(location):
-        _check_driver(location)
+        _driver_of(location)
         return location
     path = location.removeprefix("file://")
     if mistyped := re.match(r"""["']?\w{2,}:""", path):  # `Path` drops one of a URL's slashes.
@@ -48,11 +51,20 @@ def resolved(location: str, base: Path) -> str:
     return str((base / os.path.expanduser(path)).absolute())
 
 
-def _check_driver(url: str) -> None:
+def check_usable_here(location: str) -> None:
+    """Raise `UsageError` if a driver needs a thread for its event loop, which gevent would not give it."""
+    if is_url(location) and has_greenlets() and _driver_of(location).async_impl:
+        raise UsageError(
+            f"the driver for {shown(location)} does not work under gevent: pass shared=True, and define the "
+            "class in a module that does not monkey-patch; or write the backups to a directory"
+        )
+
+
+def _driver_of(url: str) -> Any:
     try:
         import fsspec
 
-        fsspec.get_filesystem_class(re.split("::|://", url)[0])
+        return fsspec.get_filesystem_class(re.split("::|://", url)[0])
     except (ImportError, ValueError) as error:
         raise UsageError(
             f"{shown(url)}: {error}. A URL needs the extra oarlock[backups], and fsspec's driver for it, "
@@ -157,6 +169,8 @@ class _Url:
 
         self._system: Any
         self._system, self._root = url_to_fs(url, skip_instance_cache=True)
+        if "s3" in self._system.protocol:
+            self._system.read_timeout = _S3_SECONDS
         self._has_buckets = not self._root.startswith("/")
 
     def _path(self, name: str) -> str:

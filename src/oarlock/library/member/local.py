@@ -34,6 +34,7 @@ from oarlock.library.access import (
     QueryCall,
 )
 from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
+from oarlock.library.backup_store.places import check_usable_here
 from oarlock.library.backups import BackupFile, back_up, check_target
 from oarlock.library.changes import StateChange
 from oarlock.library.consistency.watchdog import Watchdog
@@ -112,6 +113,8 @@ class LocalAccess(MemberAccess):
                 f"backups= needs snapshots, but {machine.commands.label} has none, because "
                 f"{machine.backend.no_snapshots or '`can_snapshot` is false'}"
             )
+        if assembly.backups:
+            check_usable_here(str(assembly.backups.location))
         self._machine = machine
         self.commands: CommandTable = machine.commands
         self.methods: Methods = Methods(machine)
