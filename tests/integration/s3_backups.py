@@ -27,8 +27,11 @@ from oarlock.client.status_pages import open_page
 from oarlock.library.backup_store.catalog import Catalog
 from oarlock.library.backup_store.places import StoreFailure
 from oarlock.library.backup_store.store import BackupStore, open_backup
+from oarlock.library.backups import write_backup
 from oarlock.library.member import backup_schedule
 from oarlock.library.replica import Replica
+from oarlock.raft.types import Configuration, Snapshot
+from oarlock.storage.snapshot_file import Label
 from tests.polling import PATIENCE, insist
 
 LOCATION, FILES, SECRET = "s3://bucket/shop", Path("s3/bucket/shop"), "dummy-secret"
@@ -213,6 +216,10 @@ def main(members: Members) -> None:
     url = f"{LOCATION}/{before[-1].name}"
     assert run(["inspect", url]) == 0
     assert run(["replica", "restore", url, "copy", "--name=x", "--initial-cluster=x=http://127.0.0.1:1"]) == 0
+    # A small file is uploaded in one request, and the server then keeps a checksum of it.
+    write_backup(Path("small"), Snapshot(1, 1, Configuration()), [b"state"])
+    small = Catalog(()).next_of(1, 1, 1, "20260101T000000Z")
+    assert BackupStore("s3://bucket/small").add(small, open_backup("small"), Label(0), member=1)
     with suppress(StoreFailure):
         raise AssertionError(f"a mistyped bucket looks empty: {BackupStore('s3://bukcet/shop').catalog()}")
     store.kill()

@@ -10,11 +10,11 @@ import oarlock
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.member import row_check
 from tests.polling import PATIENCE, comes_true
-from tests.sqlite import test_replicas
+from tests.sqlite import conftest
 from tests.sqlite.members import Bank
 
 pytestmark = pytest.mark.slow
-cluster = test_replicas.cluster
+cluster = conftest.cluster
 
 
 @pytest.fixture

@@ -21,6 +21,8 @@ Append = Callable[[bytes], object]
 _MIB = 1 << 20
 _PART_BYTES, _PARTS_MAX = 5 * _MIB, 9000
 """S3 takes at most 10,000 parts, of at least this size. An upload holds a few copies of one in memory."""
+_COPY_BYTES_MAX = 5 << 30
+"""S3 copies no larger file in one request."""
 _S3_SECONDS = 300
 """A server may be silent while it assembles or copies a large file, and s3fs would give up after 15 s."""
 _SECRETS = re.compile(r"(?<=://)[^?#]*:.*(?=@)|(?<=://)[^/]*(?=@)|(?<=\?).+")
@@ -101,7 +103,8 @@ class Place(Protocol):
     def create(self, name: str, size: int) -> AbstractContextManager[Append]:
         """Write a file of about this size durably. After a failure, a part of it may exist."""
 
-    def rename(self, name: str, new_name: str) -> None: ...
+    def rename(self, name: str, new_name: str) -> None:
+        """Give a file a new name, atomically. It may keep the old one as well."""
 
     def remove(self, name: str) -> None: ...
 
@@ -169,8 +172,9 @@ class _Url:
 
         self._system: Any
         self._system, self._root = url_to_fs(url, skip_instance_cache=True)
-        if "s3" in self._system.protocol:
-            self._system.read_timeout = _S3_SECONDS
+        self._is_s3fs = type(self._system).__module__.startswith("s3fs.")
+        if self._is_s3fs:
+            _adapt_s3fs(self._system)
         self._has_buckets = not self._root.startswith("/")
 
     def _path(self, name: str) -> str:
@@ -207,10 +211,26 @@ class _Url:
             yield file.write
 
     def rename(self, name: str, new_name: str) -> None:
-        self._system.mv(self._path(name), self._path(new_name))
+        if self._is_s3fs and self.size(name) <= _COPY_BYTES_MAX:
+            # s3fs would copy a large file in parts, which some servers cannot do.
+            bucket, _, key = self._path(new_name).partition("/")
+            self._system.call_s3("copy_object", Bucket=bucket, Key=key, CopySource=self._path(name))
+        else:
+            self._system.mv(self._path(name), self._path(new_name))
 
     def remove(self, name: str) -> None:
         self._system.rm_file(self._path(name))
+
+
+def _adapt_s3fs(system: Any) -> None:
+    """Change defaults of an instance that nobody else uses. The user's own settings prevail."""
+    from botocore.config import Config
+
+    defaults: dict[str, object] = {"read_timeout": _S3_SECONDS}
+    if "response_checksum_validation" in Config.OPTION_DEFAULTS:
+        # Some servers send a whole file's checksum with a part of it. A backup has its own checksums.
+        defaults["response_checksum_validation"] = "when_required"
+    system.config_kwargs = defaults | system.config_kwargs
 
 
 def open_in(place: Place, name: str, step: Callable[[], AbstractContextManager[None]]) -> File:

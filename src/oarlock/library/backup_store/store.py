@@ -143,7 +143,7 @@ class BackupStore:
             with self._step("name the new backup"):
                 place.rename(temporary, new.name)
         finally:
-            with suppress(Exception):  # Usually, it is gone. Otherwise, the next backup deletes it.
+            with suppress(Exception):  # If it is still there afterwards, the next backup deletes it.
                 place.remove(temporary)
         if self.content_of(new) != stored:
             raise StorageError(f"{self.path_of(new.name)}: the store has damaged this backup")
