@@ -60,7 +60,7 @@ def run(config: Path | None, machine: str | None, data_dir: Path | None, log_lev
         data_dir = data_path(str(data_dir), Path())
     if config is not None:
         own = OwnFile(Path(os.path.abspath(config)), partial(_check, str(config), overrides))
-        arguments = _arguments_of(own.first, own.credentials, config.parent)
+        arguments = _arguments_of(own.first, own.credentials)
         machine = machine or own.first.machine
         data_dir = data_dir or data_path(own.first.data_dir, config.parent)
     arguments["data_dir"] = os.path.abspath(data_dir or arguments["data_dir"])
@@ -72,8 +72,8 @@ def run(config: Path | None, machine: str | None, data_dir: Path | None, log_lev
     return run_process(supervise(member, arguments["name"], rejoin, _log), log_level)
 
 
-def _arguments_of(file: MemberFile, credentials: Credentials, directory: Path) -> dict[str, Any]:
-    """Return the arguments of `Replica` that a file in a directory stands for."""
+def _arguments_of(file: MemberFile, credentials: Credentials) -> dict[str, Any]:
+    """Return the arguments of `Replica` that a file stands for."""
     arguments = {key: value for key, value in asdict(file).items() if value is not None}
     del arguments["machine"], arguments["client_tokens"], arguments["admin_tokens"]
     if budget := {
@@ -81,7 +81,7 @@ def _arguments_of(file: MemberFile, credentials: Credentials, directory: Path) -
     }:
         arguments["snapshots"] = SnapshotPolicy(**budget)
     if file.backups is not None:
-        arguments["backups"] = _backups_of(file.backups, directory)
+        arguments["backups"] = _backups_of(file.backups, Path(credentials).parent)
     arguments["tls"] = Certificates(cert_file=credentials, key_file=credentials, trusted_ca_file=credentials)
     arguments["token_file"] = arguments["admin_token_file"] = credentials
     return arguments
@@ -97,9 +97,7 @@ def _backups_of(fields: dict[str, Any], directory: Path) -> Backups:
 
 def _check(name: str, overrides: dict[str, Any], file: MemberFile) -> None:
     """Raise `UsageError` if a file has an invalid setting. A `Replica` opens nothing until it is started."""
-    Replica(
-        StateMachine(), **_arguments_of(file, Credentials.fixed(name, file), Path(name).parent) | overrides
-    )
+    Replica(StateMachine(), **_arguments_of(file, Credentials.fixed(name, file)) | overrides)
 
 
 def load_machine(name: str, more_advice: str = "") -> Callable[[], StateMachine]:
