@@ -13,7 +13,7 @@ import oarlock
 from oarlock import CommandFailed, UsageError
 from oarlock.batteries import Counter
 from oarlock.machine import at_version
-from oarlock.sim import StormFailed, storm
+from oarlock.sim import storm
 from tests.sqlite.members import Bank, IndexedBank, Member, Script
 
 
@@ -116,14 +116,3 @@ def test_a_migration_survives_a_storm(tmp_path: Any, monkeypatch: pytest.MonkeyP
     assert storm(Bank, upgrade_to=IndexedBank, builds=True, seconds=1.5, **options).commands
     gc.collect()
     assert not os.listdir(tmp_path)
-
-
-@pytest.mark.slow
-def test_a_storm_finds_a_missing_order() -> None:
-    class Lottery(Bank):
-        @oarlock.command
-        def draw(self) -> str:
-            return self.db.execute("select name from accounts").fetchone()[0]
-
-    with pytest.raises(StormFailed, match="add ORDER BY"):
-        storm(Lottery, commands=[Lottery.draw], seeds=[1], seconds=1, members=3)

@@ -21,7 +21,7 @@ from oarlock.errors import IncompatibleCode, UsageError
 SWITCH = "machine/switch"
 """The command that switches the version. Its name cannot clash with a method name."""
 _DECLARED = "__oarlock_declared__"
-_VERSION_MAX = 2**31
+VERSION_MAX = 2**31
 
 
 class NewerVersion(IncompatibleCode):
@@ -88,9 +88,9 @@ def declare(
     setattr(machine, _DECLARED, found)
 
 
-def check_version(version: object, label: str, highest: int = _VERSION_MAX) -> int:
+def check_version(version: object, label: str, highest: int = VERSION_MAX) -> int:
     """Return `version`, or raise `UsageError` if it is invalid or above the class's version."""
-    if type(version) is not int or not 1 <= version <= _VERSION_MAX:
+    if type(version) is not int or not 1 <= version <= VERSION_MAX:
         raise UsageError(f"{label} must be a positive integer, not {version!r}")
     if version > highest:
         raise UsageError(

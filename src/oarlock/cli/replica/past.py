@@ -7,7 +7,7 @@ import math
 import re
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import datetime
 from difflib import get_close_matches
 from fnmatch import fnmatchcase
@@ -20,11 +20,19 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 import msgspec
 
+from oarlock.caching import cached_property
 from oarlock.cli.output import table
 from oarlock.cli.replica.backups import Write
 from oarlock.errors import DECODE_ERRORS, CommandFailed, IncompatibleCode, StorageError, UsageError
-from oarlock.library.consistency.logged_calls import call_in, describe, format_call, name_of
-from oarlock.library.consistency.past import Past, command_of
+from oarlock.library.consistency.logged_calls import (
+    call_in,
+    describe,
+    executed_in,
+    format_call,
+    name_of,
+    plain_result,
+)
+from oarlock.library.consistency.past import NAME_THE_CLASS, NeedsClass, Past, command_of
 from oarlock.library.consistency.points import (
     boundary_at,
     check_not_future,
@@ -38,7 +46,10 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.machine import CaptureFailed, MachineAdapter, StateMachine
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.built_in.sessions import MANAGEMENT
-from oarlock.machine.values.calls import Call
+from oarlock.machine.commands import CommandTable
+from oarlock.machine.executed.entries import Executed, Subject
+from oarlock.machine.executed.executor import number_in
+from oarlock.machine.values.calls import Call, decode_call
 from oarlock.machine.values.graph import attributes
 from oarlock.machine.versions import mark_of
 from oarlock.raft.types import COMMAND, Entry
@@ -80,7 +91,7 @@ class MemberPast:
     """Shows the past of the member in a data directory.
 
     Args:
-        machine: The member's class as ``module:Class``. Named structures need none.
+        machine: The member's class as ``module:Class``. Named structures and logged statements need none.
     """
 
     def __init__(self, data_dir: Path, machine: str | None) -> None:
@@ -94,10 +105,11 @@ class MemberPast:
         ):
             self._create = Structures
         self._has_structures = self._create is Structures
+        self._create = self._create or past.database_class()
 
     def _new_adapter(self) -> MachineAdapter:
         if self._create is None:
-            raise UsageError("name the class that the member runs, as in --machine shop:Shop")
+            raise NeedsClass(NAME_THE_CLASS)
         return MachineAdapter(instantiate(self._create))
 
     def is_replica(self) -> bool:
@@ -168,6 +180,14 @@ class MemberPast:
         for each in getattr(capture, "omissions", ()):
             click.echo(f"Warning: the backup is incomplete: {each}", err=True)
 
+    def back_up_latest(self, write: Write) -> int | None:
+        """Back up a stopped database with its whole log, and return the index; None if that is impossible."""
+        if not self._has_structures and self._past.is_all_committed():
+            with suppress(NeedsClass):
+                self.back_up(write, index := self._past.log.commit_index)
+                return index
+        return None
+
     def show_state(self, index: int) -> None:
         """Print the state at an index. Of named structures and of tables, it prints the sizes."""
         self._past.state_at(adapter := self._new_adapter(), index)
@@ -218,10 +238,16 @@ class MemberPast:
         else:
             found = self._selected(selection, selection.first - 1, selection.until)
             shown = [entry for entry, _ in islice(found, selection.limit)]
-        outcomes = self._outcomes([each.index for each in shown]) if with_outcomes else {}
+        outcomes = {
+            each.index: self._logged_outcome(executed)
+            for each in shown
+            if each.index <= self._past.log.commit_index and (executed := executed_in(command_of(each).data))
+        }
+        if with_outcomes:
+            outcomes |= self._outcomes([each.index for each in shown if each.index not in outcomes])
         self._report_late(shown)
         if len(outcomes) < len(shown):
-            option = "--outcomes" if self._has_structures else "--machine MODULE:CLASS"
+            option = "--machine MODULE:CLASS" if self._create is None else "--outcomes"
             advice = "another member may know" if with_outcomes else f"add {option}"
             click.echo(f"A command without an outcome may have failed, or be a retry: {advice}.", err=True)
         more = "; --from, --until and --limit show others" if len(shown) == selection.limit else ""
@@ -290,6 +316,30 @@ class MemberPast:
                 entries = (entry for entry, _ in self._selected(selection, after, until))
                 found[:0], until = deque(entries, selection.limit - len(found)), after
         return found
+
+    @cached_property
+    def _commands(self) -> CommandTable:
+        with closing(self._new_adapter()) as adapter:
+            return adapter.commands
+
+    def _logged_outcome(self, entry: Executed) -> str:
+        """Describe the outcome that the leader of a database has logged."""
+        from oarlock.sqlite.recording import frames_in
+
+        if entry.failed is not None:
+            text = entry.failed.text
+            return f"  raised {text if text.isprintable() else repr(text)}"
+        call = decode_call(entry.call)
+        if entry.subject is not Subject.COMMAND:
+            return f"  -> {number_in(call)}"
+        if not entry.body:
+            return "  -> (too large to show)"
+        [frame] = frames_in(None, entry.body)
+        with suppress(UsageError):  # The class may lack the command, or have another type for its result.
+            results = self._commands.find(call.name).spec.results
+            if results.encode_for(call.shape, result := results.decode(frame.result)) == frame.result:
+                return f"  -> {result!r}"
+        return f"  -> {plain_result(frame.result)!r}"
 
     def _outcomes(self, indexes: list[int]) -> dict[int, str]:
         """Describe the outcomes of some commands, as far as the class reproduces them."""

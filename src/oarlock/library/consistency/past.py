@@ -3,6 +3,8 @@
 A result is only the past if the code does what the member's code did then. The results and the checksums of
 the state have to be the recorded ones. A later checksum proves nothing, because a deletion erases every
 difference. So the commands that follow the last equal checksum must also have the recorded code.
+
+Logged statements need no code at all: see `Past.database_class`.
 """
 
 from __future__ import annotations
@@ -25,12 +27,13 @@ from oarlock.library.consistency.checksum_files import RecordedChecksums, read_a
 from oarlock.library.consistency.code_identity import Code
 from oarlock.library.consistency.code_rules import ReplayDiffers
 from oarlock.library.consistency.dates import Dates
-from oarlock.library.consistency.logged_calls import call_in, describe
+from oarlock.library.consistency.logged_calls import call_in, describe, executed_command_in
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
-from oarlock.machine import Command, MachineAdapter
+from oarlock.machine import Command, MachineAdapter, StateMachine
 from oarlock.machine.backends.bytes import apply_inline
+from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.snapshots.cursor import Chunks
-from oarlock.machine.versions import SWITCH
+from oarlock.machine.versions import SWITCH, VERSION_MAX
 from oarlock.raft.membership import decode_configuration
 from oarlock.raft.types import COMMAND, CONFIGURATION, NO_SNAPSHOT, Entry, Snapshot
 from oarlock.runtime.proposals import TAG_BYTES
@@ -41,7 +44,12 @@ from oarlock.storage.stored_log import StoredLog
 _log = logging.getLogger("oarlock.library")
 
 _BATCH_ENTRIES = 256
+NAME_THE_CLASS = "name the class that the member runs, as in --machine shop:Shop"
 _ADVICE = "To get the state of that time, use the code that the member ran then"
+
+
+class NeedsClass(UsageError):
+    """An earlier state depends on commands that only the member's class can run."""
 
 
 def command_of(entry: Entry, request: Any = None) -> Command:
@@ -98,6 +106,24 @@ class Past:
                 return False
             index += 1
         return index >= self.recorded.last
+
+    def is_all_committed(self) -> bool:
+        """Return whether every command in the log is known to be committed."""
+        return not any(each.kind is COMMAND for each in self.entries(self.log.commit_index))
+
+    def database_class(self) -> type[StateMachine] | None:
+        """Return a class without commands that applies the member's statements, if it has a database."""
+        path = self.data_dir / "sqlite" / "schema.sql"
+        with self._reading():
+            if not path.exists():
+                return None
+            stored = path.read_bytes().decode(errors="replace")
+        from oarlock.sqlite.machine import SqliteMachine
+
+        class Database(SqliteMachine, version=VERSION_MAX):
+            schema = stored
+
+        return Database
 
     def load(self, adapter: MachineAdapter, until: int | None) -> Snapshot:
         """Install the last snapshot, of all or up to an index. Do nothing if there is none."""
@@ -162,6 +188,8 @@ class Rerun:
         position: Describes the state that the machine has reached.
         commands: How many commands were applied.
         compared: How many of them had a recorded result.
+        repeat: Gets each command that only the leader has run, just before its statements are applied.
+            It returns whether it has compared the result.
     """
 
     def __init__(
@@ -178,6 +206,7 @@ class Rerun:
         self._ranges = recorded.ranges()
         self.position = base
         self.commands = self.compared = 0
+        self.repeat: Callable[[Command], bool] | None = None
         checked.expect(ReplayCheck(checked.adapter, recorded, code))
 
     @property
@@ -199,19 +228,37 @@ class Rerun:
         """
         batch: list[Entry] = []
         for entry in self._committed(until):
+            self._prepare(entry, batch)
             if entry.index in wanted:
-                if batch:  # It may hold the first attempt.
-                    self._apply(batch)
+                self._apply(batch)  # It may hold the first attempt.
                 is_retry = self._is_retry(entry)
-                [outcome] = self._apply([entry], request=True)
+                [outcome] = self._apply([entry], self._request_for(entry, is_retry))
                 if self._is_built_in or self._has_result(entry.index):
                     on_outcome(entry.index, outcome, is_retry)
             else:
                 batch.append(entry)
                 if len(batch) >= _BATCH_ENTRIES:
                     self._apply(batch)
-        if batch:
+        self._apply(batch)
+
+    def _prepare(self, entry: Entry, batch: list[Entry]) -> None:
+        """Do what a database needs before an entry. `batch` has the earlier ones that are still to apply."""
+        adapter = self._checked.adapter
+        if entry.kind is not COMMAND or adapter.executor is None:
+            return
+        command = command_of(entry)
+        if self.repeat is not None and executed_command_in(command.data):
             self._apply(batch)
+            self.compared += self.repeat(command) - self._has_result(entry.index)
+        elif self._is_built_in and not adapter.logs_statements:  # compat-level: 4
+            self._apply(batch)  # It may raise the feature level.
+            call = call_in(command.data)
+            if call is not None and runs_application(call.name) and not adapter.logs_statements:
+                raise NeedsClass(f"the entry at index {entry.index} has no statements: {NAME_THE_CLASS}")
+
+    def _request_for(self, entry: Entry, is_retry: bool) -> Any:
+        """Ask for the result of a retry in its encoded form, because the class may lack the command."""
+        return call_in(command_of(entry).data) if is_retry else True
 
     def _is_retry(self, entry: Entry) -> bool:
         call = call_in(command_of(entry).data)
@@ -238,6 +285,8 @@ class Rerun:
 
     def _apply(self, batch: list[Entry], request: Any = None) -> list[Any]:
         """Apply and remove some entries. With a `request`, the result of the last one is kept."""
+        if not batch:
+            return []
         last = batch[-1]
         commands = [
             command_of(each, request if each is last else None) for each in batch if each.kind is COMMAND

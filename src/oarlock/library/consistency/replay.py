@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import closing
 from datetime import datetime
 from pathlib import Path
@@ -11,11 +12,14 @@ import msgspec
 from oarlock.errors import IncompatibleCode, UsageError
 from oarlock.library.backups import read_backup
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.checksum_files import RecordedChecksums
+from oarlock.library.consistency.logged_calls import describe
 from oarlock.library.consistency.past import Past, Rerun, install
 from oarlock.library.consistency.points import index_of, parse_point
 from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.tenure import stamped
+from oarlock.machine.executed.entries import decode_executed
 from oarlock.machine.executed.executor import as_logged
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import encode_switch
@@ -24,6 +28,8 @@ from oarlock.storage import DiskSnapshots
 from oarlock.storage.segment import segment_name
 from oarlock.storage.snapshots import snapshot_name
 
+_log = logging.getLogger("oarlock.library")
+
 
 class Replayed(msgspec.Struct, frozen=True):
     """The summary of a successful `replay`."""
@@ -31,7 +37,7 @@ class Replayed(msgspec.Struct, frozen=True):
     commands: int
     """Number of commands that were applied."""
     compared: int
-    """Number of applied commands that had a recorded result."""
+    """Number of applied commands whose result was compared with a recorded one."""
     version: int
     """The final version of the state machine."""
     index: int = 0
@@ -53,6 +59,10 @@ def replay(
     Finally, the function runs any pending version upgrades, and checks that a snapshot can be written. A
     backup contains only a snapshot, so no commands are replayed from it. The call blocks, and changes no
     file.
+
+    A `SqliteMachine` gets its state from the logged statements. Without `until`, each call is also run and
+    rolled back, to compare it. A warning names the commands that are not repeatable, such as those that read
+    the clock.
 
     Args:
         machine: The state machine, in its initial state. On return, `machine` holds the replayed state.
@@ -100,10 +110,62 @@ def _rerun_to_end(past: Past, adapter: MachineAdapter) -> Rerun:
     wholes = [each and each.whole for each in recorded.codes_from(base.index + 1)]
     is_deployed = len(set(wholes)) > 1 and wholes[-1] == checked.code.whole
     rerun = Rerun(past, checked, base, recorded, checked.code if is_deployed else None)
-    rerun.run(None)
+    if adapter.executor is None:
+        rerun.run(None)
+    else:
+        _run_with_calls(rerun, checked, recorded)
     if is_deployed and checked.replay.problem:
         raise IncompatibleCode(checked.replay.problem)
     return rerun
+
+
+def _run_with_calls(rerun: Rerun, checked: CheckedMachine, recorded: RecordedChecksums) -> None:
+    """Apply the log of a database, and compare its calls with what the class makes of them."""
+    from oarlock.library.consistency.repeated_calls import CallRepeater  # A Python may lack `sqlite3`.
+
+    repeater, (first, whole) = CallRepeater(checked.adapter), _latest_code(recorded)
+
+    def repeat(command: Command) -> bool:
+        logged = repeater.logged(decode_executed(command.data))
+        if command.index < first or logged.refusal:
+            return False
+        own = repeater.run(logged.entry)
+        difference = own.refusal or repeater.difference(own, logged)
+        if not difference:
+            return difference is not None
+        name = repeater.name_of(own)
+        if checked.code.whole == whole:  # The cause is outside the class, or the leader had another one.
+            repeater.unrepeatable.add(name)
+            return False
+        problem = (
+            "cannot run with this class" if own.refusal else f"{difference} than when it was first applied"
+        )
+        failure = "" if own.entry.failed is None else f" ({own.entry.failed.text})"
+        raise IncompatibleCode(
+            f"the command {name} at index {command.index} {problem}: {describe(command)}{failure}"
+        )
+
+    rerun.repeat = repeat
+    rerun.run(None)
+    if repeater.unrepeatable:
+        _log.warning(
+            "these commands are not repeatable, so a change in them may go unnoticed: %s",
+            ", ".join(sorted(repeater.unrepeatable)),
+        )
+    if repeater.partly_compared:
+        _log.warning(
+            "these commands have other SQL, and the database is too large to compare it after each call: %s",
+            ", ".join(sorted(repeater.partly_compared)),
+        )
+
+
+def _latest_code(recorded: RecordedChecksums) -> tuple[int, int | None]:
+    """Return the index from which the member has had its latest code, and that code's `Code.whole`."""
+    since, latest = 0, None
+    for first, code in recorded.codes:
+        if code is not None and code.whole != latest:
+            since, latest = 0 if latest is None else first, code.whole
+    return since, latest
 
 
 def _is_one_run(past: Past) -> bool:

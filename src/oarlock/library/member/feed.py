@@ -1,6 +1,6 @@
 """`CommandFeed`: has a member record its commands for as long as listeners ask for them.
 
-The log has no results, so a member knows only those that it has recorded. It keeps recording for a while
+A member does not read results from its log, but records them in memory. It keeps recording for a while
 after the last request, so that a listener can come back, as a browser does after it has lost its connection.
 """
 
@@ -15,6 +15,7 @@ from oarlock.host.timeouts import wait_for
 from oarlock.library.applied_commands import CommandBatch, Gap
 from oarlock.library.member.builds.router import Router
 from oarlock.library.member.reads import Reads
+from oarlock.machine.executed.entries import Diverged
 from oarlock.machine.recent_commands import RecentCommands
 
 LINGER_SECONDS = 300.0
@@ -79,8 +80,8 @@ class CommandFeed:
                 return CommandBatch(gap=Gap(recent.last, f"this cluster has not reached index {after}"))
 
         def has_news() -> bool:
-            if runtime.halted is not None:
-                return isinstance(runtime.halted, IncompatibleCode)
+            if (halted := runtime.halted) is not None:  # A repair ends a divergence, and leaves a gap.
+                return isinstance(halted, IncompatibleCode) and not isinstance(halted, Diverged)
             return recent.last > after and not reads.is_interrupted
 
         reads.watchers += 1

@@ -8,21 +8,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
 
 from oarlock.errors import CommandFailed, IncompatibleCode, OarlockError, UsageError, WrongVersion
-from oarlock.machine import Command, StateMachine, encode_call, encode_query
+from oarlock.machine import Command, Machine, StateMachine, encode_call, encode_query
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.declare import kind_of
+from oarlock.machine.executed.entries import Diverged
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.machine_tests.canonical_form import canonical, outcome, show
+from oarlock.sim.machine_tests.databases import database_of, divergence, vary_row_order
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.operations import Method, Operations
 from oarlock.sim.machine_tests.replica_under_test import Check, failure_of_check
 from oarlock.sim.workloads.builds.members import BuildMember, BuildMembers
+from oarlock.sim.workloads.library_member import running_host
 from oarlock.sim.workloads.workload import Client
 
 _OLD, _NEW = "old", "new"
@@ -45,6 +49,8 @@ class BuildUpgradeWorkload(BuildMembers):
         self._operations, self._check = operations, check
         self.ledger = ExecutionHistory(name)
         self.found: Finding | UsageError | None = None
+        self.unrepeatable: set[str] = set()
+        self._started = 0
 
     def _report(self, found: Finding | UsageError) -> None:
         self.found = self.found or found
@@ -53,6 +59,13 @@ class BuildUpgradeWorkload(BuildMembers):
         )
 
     # ---- Server side
+
+    def make_machine(self, directory: Path) -> Machine:
+        machine = super().make_machine(directory)
+        self._started += 1
+        if database := database_of(self.processes[running_host()].adapter):
+            vary_row_order(database, self._started)
+        return machine
 
     def refused(self, process: BuildMember, why: str) -> None:
         # After the switch, a member that is still to be deployed may be sent a new snapshot, and stands by.
@@ -66,17 +79,22 @@ class BuildUpgradeWorkload(BuildMembers):
         )
 
     def halted(self, process: BuildMember, error: IncompatibleCode) -> None:
+        if isinstance(error, Diverged):
+            return self._report(divergence(self.ledger.machine, error))
         self._report(Finding(f"{process.host} halts with the {process.build} class", [str(error)]))
 
     def check(self, process: BuildMember, command: Command) -> None:
         adapter = process.adapter
         state = canonical(adapter.state()) if isinstance(adapter.backend, ObjectBackend) else None
+        if database := database_of(adapter):
+            state = canonical(database.rows())
         try:
             self.ledger.note(process.host, replace(command, request=None), None, state, ())
         except Finding as found:
             self._report(found)
         if (
             process.build == _NEW
+            and process.gate.is_in_force  # A standby applies the old class's statements.
             and self._check
             and (wrong := failure_of_check(self._check, adapter, process.machine))
         ):

@@ -12,8 +12,10 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import OarlockError
+from oarlock.library.consistency.logged_calls import executed_in
 from oarlock.machine import Command
 from oarlock.machine.built_in.sessions import MANAGEMENT
+from oarlock.machine.executed.entries import FRAGMENT
 from oarlock.machine.values.calls import Call
 from oarlock.machine.versions import SWITCH
 from oarlock.sim.machine_tests.canonical_form import Canonical, differences, digest, show
@@ -26,12 +28,14 @@ _calls = msgspec.msgpack.Decoder(Call)
 CAUSES = """\
 The result of a command must depend only on the state and its arguments. The most common mistakes:
   - the order of a set, or of something made from one: sort it
-  - the order of rows in SQL, which storm reverses on some members: add ORDER BY
   - the clock, random numbers, uuid, id(), the hash() of a string, the process or its machine:
     let the caller determine the value, and pass it as an argument
   - something outside the object: a global variable, a class attribute or a default argument that is
     changed, a file
   - something that `snapshot` omits, or `restore` does not restore"""
+ROW_ORDER = """\
+Every member runs the statements that write, so they must not depend on an order of rows that SQL leaves open.
+storm reverses that order on some members: add ORDER BY, as before LIMIT, or in INSERT … SELECT."""
 
 
 class Finding(OarlockError):
@@ -98,10 +102,11 @@ class ExecutionHistory:
         mark = digest((result, state))
         if command.request is not None:
             self._tags[command.request] = index
-        self._first[command.data] = min(index, self._first.get(command.data, index))
+        call = _call_of(command.data)
+        self._first[call] = min(index, self._first.get(call, index))
         known = self._done.get(index)
         if known is None:
-            users = name_of(command.data) not in (*MANAGEMENT, SWITCH)
+            users = name_of(command.data) not in (*MANAGEMENT, SWITCH, FRAGMENT)
             kept = state if len(self._done) < _STATES_KEPT else None
             self._done[index] = ExecutedCommand(
                 index, users, command.time, command.data, result, kept, mark, [replica]
@@ -115,7 +120,7 @@ class ExecutionHistory:
     def executed(self, tag: int) -> int:
         """Return the log index at which a command was executed, ignoring duplicates from retries."""
         index = self._tags[tag]
-        data = self._done[index].data
+        data = _call_of(self._done[index].data)
         return self._first[data] if _calls.decode(data).session else index
 
     def _differs(
@@ -133,7 +138,7 @@ class ExecutionHistory:
             f"{self.machine} is not deterministic: its replicas differ after command "
             f"{self.place(known.index)}",
             [*lines, *hints(used)],
-            CAUSES,
+            ROW_ORDER if executed_in(known.data) else CAUSES,
         )
 
     def place(self, index: int) -> str:
@@ -168,12 +173,17 @@ def hints(used: Iterable[str]) -> list[str]:
     return [f"during the command, it used: {looked}"] if looked else []
 
 
+def _call_of(data: bytes) -> bytes:
+    """Return the call in an entry, without the statements that a leader has added."""
+    return data if (entry := executed_in(data)) is None else bytes(entry.call)
+
+
 def name_of(data: bytes) -> str:
-    return _calls.decode(data).name
+    return _calls.decode(_call_of(data)).name
 
 
 def describe(data: bytes) -> str:
     """Format a logged command as a method call."""
-    call = _calls.decode(data)
+    call = _calls.decode(_call_of(data))
     arguments: list[Any] = [msgspec.msgpack.decode(raw) for raw in call.arguments]
     return f"{call.name}({', '.join(show(argument) for argument in arguments)})"

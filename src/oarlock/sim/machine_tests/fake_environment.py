@@ -69,17 +69,25 @@ class FakeEnvironment:
         if self._thread:
             yield
             return
-        outside = random.getstate()
-        random.setstate(self._random)
         self._thread = threading.get_ident()
         for namespace, name, inside, _ in self._changes:
             namespace[name] = inside
         try:
-            yield
+            with self.own_random_numbers():
+                yield
         finally:
             for namespace, name, _, before in self._changes:
                 namespace[name] = before
             self._thread = 0
+
+    @contextmanager
+    def own_random_numbers(self) -> Iterator[None]:
+        """Run the `with` block with this environment's state of the `random` module."""
+        outside = random.getstate()
+        random.setstate(self._random)
+        try:
+            yield
+        finally:
             state = random.getstate()
             random.setstate(outside)
             if state != self._random:

@@ -26,10 +26,12 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.library.consistency.logged_calls import executed_in
 from oarlock.machine import Command, MachineAdapter, StateMachine
 from oarlock.sim.machine_tests.canonical_form import Canonical, digest
 from oarlock.sim.machine_tests.execution_history import (
     CAUSES,
+    ROW_ORDER,
     ExecutedCommand,
     ExecutionHistory,
     Finding,
@@ -115,6 +117,10 @@ def restoring(
     name = ledger.machine
     lines = compare(done, "without snapshot", "restored", found.result, found.state)
     lines.append(f"the snapshot was taken after command {ledger.place(found.restored)}")
+    if executed_in(done.data):
+        raise Finding(
+            f"the replicas of {name} differ after command {ledger.place(found.index)}", lines, ROW_ORDER
+        )
     raise Finding(
         f"{name} is not the same after it was restored from a snapshot: it differs after command "
         f"{ledger.place(found.index)}",

@@ -12,17 +12,27 @@ import traceback
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from oarlock.errors import CommandFailed, OarlockError
+from oarlock.library.consistency.logged_calls import call_in, plain_result
 from oarlock.machine import Capture, CaptureFailed, Command, MachineAdapter, StateMachine, run_query
 from oarlock.machine.backends.bytes import apply_inline
+from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.declare import queries_of
+from oarlock.machine.executed.entries import Diverged
 from oarlock.machine.levels import INITIAL_LEVEL
 from oarlock.machine.values.round_trip import changed_type
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
+from oarlock.sim.machine_tests.databases import (
+    SeededExecutor,
+    apply_schema,
+    database_of,
+    divergence,
+    vary_row_order,
+)
 from oarlock.sim.machine_tests.execution_history import (
     CAUSES,
     ExecutionHistory,
@@ -35,7 +45,6 @@ from oarlock.sim.machine_tests.fake_environment import FakeEnvironment
 
 if TYPE_CHECKING:
     from oarlock.sim.machine_tests.upgrades import CommonState
-    from oarlock.sqlite.backend import SqliteBackend
 
 Check = Callable[[Any], object]
 
@@ -72,6 +81,7 @@ class ReplicaUnderTest:
         overlap: during a rolling upgrade, restricts the comparison to what the old and new classes have in
             common.
         atomic: whether a command that raises must leave the state unchanged.
+        schema: for a database, the entries that create its initial state.
     """
 
     def __init__(
@@ -86,6 +96,7 @@ class ReplicaUnderTest:
         check: Check | None = None,
         overlap: CommonState | None = None,
         atomic: bool = False,
+        schema: Sequence[bytes] = (),
     ) -> None:
         self._overlap = overlap
         self._atomic = atomic
@@ -98,11 +109,14 @@ class ReplicaUnderTest:
         with self.environment.entered():
             self.machine = make()
         self.adapter = MachineAdapter(self.machine)
-        self.adapter.extensions.enable(INITIAL_LEVEL)  # as in a new cluster
-        backend = self.adapter.backend
-        self._database = cast("SqliteBackend", backend) if backend.has_transactions else None
-        if self._database is not None:  # Every third replica takes the freedom that another SQLite has.
-            self._database.store.reverses_rows = number % 3 == 2
+        self._database = database = database_of(self.adapter)
+        if database is None:
+            self.adapter.extensions.enable(INITIAL_LEVEL)  # as in a new cluster
+        else:
+            vary_row_order(database, number)
+            apply_schema(self.adapter, schema)
+            self.adapter.executor = SeededExecutor(self.adapter, database.statement_log, self.environment)
+        self.executor = self.adapter.executor
 
     @property
     def name(self) -> str:
@@ -152,6 +166,9 @@ class ReplicaUnderTest:
     def execute(self, command: Command) -> tuple[Any, Canonical, Canonical]:
         """Return the result, and the canonical forms of the result and of the resulting state."""
         self.environment.forget()
+        if self._database is not None:
+            result = self._apply_statements(command)
+            return result, outcome(result), self.state()
         # Only the proposer needs the result, but all replicas must return it for the comparison.
         requested = msgspec.structs.replace(command, request=True)
         try:
@@ -172,6 +189,17 @@ class ReplicaUnderTest:
         if overlap and not isinstance(result, Exception) and not overlap.has_result(name_of(command.data)):
             result = None
         return result, outcome(result), self.state()
+
+    def _apply_statements(self, command: Command) -> Any:
+        """Return the leader's result as plain data, because this replica's class may lack its type."""
+        call = call_in(command.data)
+        request = call if call is not None and runs_application(call.name) else True
+        requested = msgspec.structs.replace(command, request=request)
+        try:
+            (result,) = apply_inline(self.adapter, [requested], command.index)
+        except Diverged as error:
+            raise divergence(describe(command.data), error) from None
+        return canonical(plain_result(result)) if isinstance(result, bytes) else result
 
     def _limit(self) -> CommonState | None:
         return self._overlap if self._overlap is not None and self._overlap.applies(self.adapter) else None

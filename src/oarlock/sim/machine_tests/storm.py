@@ -9,6 +9,8 @@ cluster recovers. The storm checks that
 - the clients' history is linearizable;
 - your own `check` holds after every command.
 
+On a `SqliteMachine`, only the leader runs a command, so only its statements have to be deterministic.
+
 The simulation also checks Raft's safety properties; a violation of those properties is a bug in Oarlock.
 """
 
@@ -24,6 +26,7 @@ import msgspec
 
 from oarlock.errors import OarlockError, UsageError
 from oarlock.machine import Machine, MachineAdapter, StateMachine
+from oarlock.machine.direct_calls import Transactional
 from oarlock.sim.engine.event_log import EventLog
 from oarlock.sim.machine_tests.builds import BuildUpgradeWorkload
 from oarlock.sim.machine_tests.canonical_form import show
@@ -61,7 +64,7 @@ class Storm(msgspec.Struct, frozen=True):
     unknown: int
     """Number of commands whose outcome the client never learned."""
     fresh_processes: bool
-    """Whether the commands were replayed in fresh processes."""
+    """Whether the commands were replayed in fresh processes, or need not be, as on a `SqliteMachine`."""
 
     def __str__(self) -> str:
         text = (
@@ -118,7 +121,7 @@ def storm(
         faults: the kinds of faults to allow (see `oarlock.sim.engine.faults`), or None for all.
         fresh_processes: whether to replay all commands in processes with different hash seeds. By default,
             commands are replayed if the class is importable (not defined inside a function). Upgrade tests
-            skip the replay by default.
+            skip the replay by default, and a `SqliteMachine` needs none.
         atomic: whether a command that raises must leave the state unchanged.
 
     Raises:
@@ -146,6 +149,7 @@ def storm(
     print(f"storm: {name}, {_name_seeds(chosen)}")
     reports: list[Report] = []
     ledgers: list[ExecutionHistory] = []
+    unrepeatable: set[str] = set()
     for seed in chosen:
         plan = _plan(seed, members, seconds, faults, changes=0 if old is None else _UPGRADE_CHANGES)
         workload = (
@@ -157,7 +161,9 @@ def storm(
         )
         reports.append(_run(name, plan, workload))
         ledgers.append(workload.ledger)
-    found = None if origin is None else elsewhere(origin, ledgers)
+        unrepeatable |= workload.unrepeatable
+    is_database = isinstance(made, Transactional)
+    found = None if origin is None or is_database else elsewhere(origin, ledgers)
     if found is not None:
         run, finding = found
         raise StormFailed(_message(name, reports[run].plan, finding))
@@ -168,9 +174,11 @@ def storm(
         sum(report.calls for report in reports),
         sum(report.seconds for report in reports),
         sum(report.unknown for report in reports),
-        origin is not None,
+        origin is not None or is_database,
     )
     print(done)
+    if unrepeatable:
+        print(f"not repeatable, so a change in them may go unnoticed: {', '.join(sorted(unrepeatable))}")
     return done
 
 

@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import CommandFailed, IncompatibleCode, OarlockError, UsageError, WrongVersion
+from oarlock.library.consistency.logged_calls import executed_in
 from oarlock.machine import (
     Capture,
     Command,
@@ -29,6 +30,8 @@ from oarlock.machine import (
 )
 from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.declare import kind_of
+from oarlock.machine.direct_calls import Transactional
+from oarlock.machine.executed.entries import Fault, Subject
 from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.runtime.peer_table import PeerTable
 from oarlock.runtime.rollout import Rollout
@@ -39,6 +42,7 @@ from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.machine_tests.call_order import Request, Response, check_order
 from oarlock.sim.machine_tests.canonical_form import outcome, show
+from oarlock.sim.machine_tests.databases import compare_classes, schema_entries
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding, describe, name_of
 from oarlock.sim.machine_tests.operations import Method, Operations, apply
 from oarlock.sim.machine_tests.replay import restoring
@@ -82,6 +86,7 @@ class MachineWorkload:
     Attributes:
         ledger: all commands that the replicas have executed, with their results.
         found: the first problem found with the machine or with a call's arguments, or None.
+        unrepeatable: the commands of a database for which the old and the new class could not be compared.
     """
 
     def __init__(
@@ -103,6 +108,8 @@ class MachineWorkload:
         machine = type(self._example)
         self.ledger = ExecutionHistory(machine.__name__)
         self.found: Finding | UsageError | None = None
+        self.unrepeatable: set[str] = set()
+        self._schema = schema_entries(old or make) if isinstance(self._example, Transactional) else []
         self._class = machine
         self._make = make
         self._modules = modules_of(machine)
@@ -129,6 +136,7 @@ class MachineWorkload:
             upgrade=self.upgrade,
             overlap=self._overlap,
             atomic=self._atomic,
+            schema=self._schema,
             replica=loop.name,
             number=self._started,
             modules=self._modules,
@@ -284,12 +292,19 @@ class MachineWorkload:
     # ---- Verdict
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
+        options: dict[str, Any] = {"overlap": self._overlap, "schema": self._schema}
+
+        def fresh(make: Callable[[], StateMachine]) -> ReplicaUnderTest:
+            return ReplicaUnderTest(make, replica="the machine", number=0, modules=self._modules, **options)
+
         try:
-            restoring(self._make, self._modules, self.ledger, self._seed, overlap=self._overlap)
-            replica = ReplicaUnderTest(
-                self._make, replica="the machine", number=0, modules=self._modules, overlap=self._overlap
-            )
-            with closing(replica):
+            if self._schema and self.upgrade is not None:
+                with closing(fresh(self.upgrade.old)) as old, closing(fresh(self._make)) as new:
+                    self.unrepeatable = compare_classes(
+                        old.adapter, new.adapter, self.ledger, self.upgrade.overlap
+                    )
+            restoring(self._make, self._modules, self.ledger, self._seed, **options)
+            with closing(fresh(self._make)) as replica:
                 check_order(replica, self.ledger, self._commands, self._queries)
         except Finding as found:
             self.found = found
@@ -339,7 +354,7 @@ class _Replica(ReplicaUnderTest):
         if switches and self._upgrade is not None:
             self._upgrade.check_switch(self._replica, command.index)
         try:
-            return super()._apply(command)
+            result = super()._apply(command)
         except IncompatibleCode as error:
             if switches and self.is_old and self._upgrade is not None:
                 self._upgrade.refused(self._replica)
@@ -350,6 +365,19 @@ class _Replica(ReplicaUnderTest):
                 [str(error)],
                 "Declare the change with `version`, and with `since`, `was` or `retired`.",
             ) from None
+        if self.executor is None or not isinstance(result, UsageError | WrongVersion):
+            return result
+        self._check_failure(command)
+        return CommandFailed(str(result))  # The leader's class has refused the call, which is its outcome.
+
+    def _check_failure(self, command: Command) -> None:
+        """Report the mistakes that a cluster with a database survives."""
+        if (entry := executed_in(command.data)) is None or entry.failed is None:
+            return
+        if entry.subject is Subject.UPGRADES:
+            raise Finding(f"the upgrades of {self.name} fail", [entry.failed.text])
+        if entry.failed.fault is Fault.WRONG_RESULT:
+            self._report(UsageError(entry.failed.text))
 
     def capture(self) -> Capture:
         with self._reporting():

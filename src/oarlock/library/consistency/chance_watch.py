@@ -1,0 +1,52 @@
+"""Watches whether running code reads the clock or draws on chance, in Python or in SQL.
+
+Two runs cannot show that, because they agree on today's date, and often on the toss of a coin.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from datetime import date
+from random import Random
+from types import FrameType
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+_BYSTANDERS = ("logging.", "oarlock.", "sqlalchemy.engine.", "sqlalchemy.pool.", "sqlalchemy.sql.compiler.")
+"""These modules read the clock for their own records."""
+_SQL_FUNCTIONS = "oarlock.sqlite.chance."
+_OF_DATES = frozenset({"now", "today", "utcnow"})
+_OF_HOSTS = frozenset({"gethostname", "getpid", "getrandom", "uname", "urandom"})
+
+
+def watch_for_chance(function: Callable[[], T]) -> tuple[T, bool]:
+    """Return the result of a function, and whether it has used such a source."""
+    has_drawn = False
+
+    def on_event(frame: FrameType, event: str, called: Any) -> None:
+        nonlocal has_drawn
+        if event == "c_call" and _is_source(called):
+            caller = f"{frame.f_globals.get('__name__')}."
+            has_drawn |= caller == _SQL_FUNCTIONS or not caller.startswith(_BYSTANDERS)
+
+    def run() -> T:
+        sys.setprofile(on_event)
+        try:
+            return function()
+        finally:
+            sys.setprofile(None)
+
+    with ThreadPoolExecutor(1) as thread:  # The calling thread may have a profiler of its own.
+        return thread.submit(run).result(), has_drawn
+
+
+def _is_source(built_in: Any) -> bool:
+    owner, name = getattr(built_in, "__self__", None), built_in.__name__
+    if name in _OF_DATES:
+        return isinstance(owner, type) and issubclass(owner, date)
+    if getattr(built_in, "__module__", None) in ("time", "_uuid"):
+        return name not in ("mktime", "sleep", "strptime")
+    return name in _OF_HOSTS or (name in ("getrandbits", "random") and issubclass(type(owner), Random))

@@ -1,0 +1,176 @@
+"""`replay`, `oarlock inspect` and earlier states, for a log of statements."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from contextlib import closing
+from datetime import date
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock.cli.replica.past import MemberPast
+from oarlock.library.backups import write_backup
+from oarlock.library.consistency import repeated_calls
+from oarlock.library.member import safeguards
+from oarlock.library.member.features import Features
+from oarlock.machine.levels import Since
+from oarlock.server.processes import HOST, PortReservation
+from oarlock.sync import Replica
+from tests.polling import PATIENCE
+from tests.sqlite.cluster import Cluster, close_without_snapshot
+from tests.sqlite.members import Bank, IndexedBank
+
+pytestmark = pytest.mark.slow
+
+
+def days_since() -> int:
+    """Stands for the time between a member's run and its replay."""
+    return int(os.environ.get("DAYS_SINCE", "0"))
+
+
+class Diary(IndexedBank, version=2):
+    @oarlock.command
+    def pay(self, cents: int) -> int:
+        logging.makeLogRecord({})  # Logging reads the clock, which must not excuse a change.
+        return self.transfer("ann", "bob", cents, str(oarlock.now()))
+
+    @oarlock.command
+    def day(self) -> int:
+        return date.today().toordinal() + days_since()
+
+    @oarlock.command
+    def second(self) -> None:
+        self.transfer("bob", "eve", 0, str(int(time.time()) + days_since()))
+
+    @oarlock.command
+    def day_in_sql(self) -> str:
+        return self.db.execute("select date('now', ?)", (f"{days_since()} days",)).fetchone()[0]
+
+    @oarlock.command
+    def store(self, size: int) -> bytes:
+        self.db.execute("create table if not exists files (data, at default current_timestamp)")
+        self.db.execute("insert into files (data) values (?)", (bytes(size),))
+        return bytes(size)
+
+
+class Refactored(Diary, version=2):
+    @oarlock.command
+    def pay(self, cents: int) -> int:
+        self.db.execute("update accounts set cents = cents")
+        return super().pay(cents)
+
+
+class OtherResult(Diary, version=2):
+    @oarlock.command
+    def pay(self, cents: int) -> int:
+        return super().pay(cents) + 1
+
+
+class OtherRows(Diary, version=2):
+    @oarlock.command
+    def pay(self, cents: int) -> int:
+        return super().pay(cents + 1)
+
+
+@pytest.fixture(scope="module")
+def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the directory of a member that was stopped cleanly, with a short log after its snapshot."""
+    data = tmp_path_factory.mktemp("past") / "a"
+    with closing(PortReservation()) as ports, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(safeguards, "_SMALL_BYTES", 0)
+        patch.setattr(safeguards, "_LOG_FACTOR", 0)
+        options = {"initial_cluster": f"a=http://{HOST}:{ports.take()}", "request_timeout": PATIENCE}
+        with Replica(Diary(), name="a", data_dir=data, **options) as replica:
+            replica.upgrade()
+            replica.snapshot()
+            with replica.session() as session:
+                session.submit(Diary.pay, 5)
+            with pytest.raises(oarlock.CommandFailed):
+                replica.submit(Diary.pay, 5000)
+            for command in (Diary.day, Diary.second, Diary.day_in_sql):
+                replica.submit(command)
+            replica.submit(Diary.store, 300_000)
+            replica.submit(Diary.pay, 7)
+    return data
+
+
+@pytest.mark.parametrize("cls", [Diary, Refactored])
+def test_a_rehearsal_names_the_commands_that_read_the_clock(
+    data: Path, cls: Any, caplog: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("DAYS_SINCE", "2")
+    monkeypatch.setattr(repeated_calls, "_ROWS_MAX", 1)
+    replayed = oarlock.replay(diary := cls(), data)
+    assert (diary.balances()["ann"], replayed.commands - replayed.compared) == (988, 3)
+    assert "may go unnoticed: day, day_in_sql, second\n" in caplog.text
+    assert ("too large to compare it after each call: pay" in caplog.text) == (cls is Refactored)
+
+
+@pytest.mark.parametrize(
+    ("cls", "problem"),
+    [
+        (OtherResult, "has another result"),
+        (OtherRows, "leaves other rows in accounts, audit"),
+        (IndexedBank, "cannot run with this class"),
+    ],
+)
+def test_a_rehearsal_finds_a_change(data: Path, cls: Any, problem: str) -> None:
+    with pytest.raises(oarlock.IncompatibleCode, match=rf"command pay at index \d+ {problem}.*pay\(5\)"):
+        oarlock.replay(cls(), data)
+
+
+def test_earlier_states_and_backups_need_no_commands(data: Path, tmp_path: Path) -> None:
+    last = MemberPast(data, None).back_up_latest(partial(write_backup, tmp_path / "last"))
+    MemberPast(data, None).back_up(partial(write_backup, tmp_path / "earlier"), last - 1)
+    sources = [(tmp_path / "last", None, 988), (tmp_path / "earlier", None, 995), (data, last - 1, 995)]
+    for path, until, cents in sources:
+        assert oarlock.replay(bank := IndexedBank(), path, until).version == 2
+        assert bank.balances()["ann"] == cents
+
+
+@pytest.mark.parametrize("machine", [None, "tests.sqlite.members:IndexedBank", f"{__name__}:OtherResult"])
+def test_the_list_has_the_outcomes_of_the_leader(data: Path, machine: str | None, capsys: Any) -> None:
+    past = MemberPast(data, machine)
+    past.show_commands(past.select(None, None, 10, (), True), with_outcomes=bool(machine))
+    shown = capsys.readouterr().out
+    assert "pay(5000)  raised IntegrityError: CHECK" in shown
+    assert "store(300000)  -> (too large to show)" in shown
+    assert "pay(7)  -> 3" in shown
+    assert "bytes of a large transaction" in shown
+    assert len(shown) < 2000
+
+
+async def test_the_members_own_code_never_fails(
+    cluster: Cluster, tmp_path: Path, caplog: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Configured(Bank):
+        @oarlock.command
+        def setting(self) -> int:
+            return days_since()
+
+    replica = await cluster.start(Configured)
+    await replica.submit(Configured.setting)
+    await close_without_snapshot(replica)
+    monkeypatch.setenv("DAYS_SINCE", "2")
+    oarlock.replay(Configured(), tmp_path / "a")
+    assert "may go unnoticed: setting" in caplog.text
+
+
+async def test_an_upgrade_without_statements_needs_its_class(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Features, "_common_level", lambda self: Since.BUILDS)
+    replica = await cluster.start(IndexedBank)
+    await replica.submit(Bank.transfer, "ann", "bob", 1)
+    index = replica.status().applied_index
+    await close_without_snapshot(replica)
+    past, write = MemberPast(tmp_path / "a", None), partial(write_backup, tmp_path / "backup")
+    assert past.back_up_latest(write) is None
+    with pytest.raises(oarlock.UsageError, match="has no statements: name the class"):
+        past.back_up(write, index - 1)
