@@ -21,6 +21,7 @@ def upgrade():
     key = sa.Column("id", sa.Integer, primary_key=True)
     posts = op.create_table("posts", key, sa.Column("title", sa.Text))
     op.create_index("by_title", "posts", ["title"])
+    op.create_index("once", "posts", ["title", "id"], unique=True)
     op.create_table("likes", sa.Column("post", sa.Integer, sa.ForeignKey("posts.id", ondelete="CASCADE")))
     op.bulk_insert(posts, [{"title": "one"}])
     op.execute("insert into likes values (1)")
@@ -32,6 +33,7 @@ def upgrade():
         op.execute("PRAGMA foreign_keys=OFF")
     with op.batch_alter_table("posts") as batch:
         batch.add_column(sa.Column("summary", sa.Text, server_default="none"))
+        batch.drop_index("once")
         batch.alter_column("title", nullable=False)
 """
 

@@ -16,10 +16,15 @@ from oarlock.sqlite.chance import NEEDS_UPGRADE
 from oarlock.sqlite.connection import Cursor as Result
 from oarlock.sqlite.machine import Database, Parameters
 from oarlock.sqlite.savepoints import Savepoint, Savepoints
-from oarlock.sqlite.statements import examine
+from oarlock.sqlite.statements import dropped_by, examine
 from oarlock.sqlite.store import Store
 
 _NO_RESULT = Result((), None)
+_SEEN_BY_ALEMBIC = """
+    select lower(name) from pragma_index_list(:table) list
+    where exists (select 1 from sqlite_schema where lower(name) = substr('_alembic_tmp_' || :table, 1, 50))
+        and not exists (select 1 from pragma_index_info(list.name) where cid < 0)"""
+"""When Alembic replaces a table, it creates these indexes again, unless the migration has dropped them."""
 
 
 class Connection:
@@ -65,6 +70,9 @@ class Connection:
                 )
             elif self.isolation_level is not None and not statement.changes_schema:
                 self._transaction = savepoints.begin(None)
+            if statement.verb == "drop":
+                indexes = self._database.execute(_SEEN_BY_ALEMBIC, {"table": dropped_by(sql)[1]})
+                self._store.copy.writer.dropped.update(("index", name) for (name,) in indexes)
         return self._database
 
     def commit(self) -> None:
@@ -111,12 +119,9 @@ class Cursor:
         return self._show(self.connection.database_for(sql).executemany(sql, map(_adapted, rows)))
 
     def _show(self, result: Result) -> Self:
-        self._result = result
-        self.description, self.rowcount, self.lastrowid = (
-            result.description,
-            result.rowcount,
-            result.lastrowid,
-        )
+        self._result = Result(map(tuple, result), None)  # SQLAlchemy names the columns itself.
+        self.description = result.description
+        self.rowcount, self.lastrowid = result.rowcount, result.lastrowid
         return self
 
     def __iter__(self) -> Iterator[Any]:

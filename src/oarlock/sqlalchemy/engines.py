@@ -6,13 +6,16 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from oarlock.errors import UsageError
+from oarlock.machine.versions import declared_by
 from oarlock.sqlalchemy.dbapi import Connection
-from oarlock.sqlite.machine import Database, SqliteMachine, store_of
+from oarlock.sqlite.machine import Database, SqliteMachine, behind
 
 try:
-    from sqlalchemy import Engine, NullPool, create_engine
+    from sqlalchemy import Engine, NullPool, create_engine, event
     from sqlalchemy.dialects import registry
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+
+    from oarlock.sqlalchemy.models import ModelCheck
 except ImportError as error:
     raise ImportError('this needs SQLAlchemy 2: run pip install "oarlock[sqlalchemy]"') from error
 
@@ -44,11 +47,14 @@ def engine(machine: SqliteMachine) -> Engine:
 
 
 def _create(machine: SqliteMachine) -> Engine:
-    store = store_of(machine.db)
+    store, warnings = behind(machine.db)
     # A reset would let the garbage collector roll back, in any thread and in the middle of any statement.
-    return create_engine(
+    created = create_engine(
         "sqlite+oarlock://", creator=lambda: Connection(store), poolclass=NullPool, pool_reset_on_return=None
     )
+    check = ModelCheck(store, declared_by(type(machine)).version, warnings)
+    event.listen(created, "before_cursor_execute", check.before_statement, named=True)
+    return created
 
 
 class Dialect(SQLiteDialect_pysqlite):

@@ -18,6 +18,7 @@ from weakref import ref
 
 from oarlock.errors import DiskFailure, UsageError
 from oarlock.machine.backends.base import QueryInterrupted
+from oarlock.machine.values.rows import row_class
 from oarlock.sqlite.rules import Rules
 from oarlock.sqlite.statements import Statement, dropped_by, examine, plain_parameters
 from oarlock.sqlite.written_tables import CACHED_STATEMENTS, WrittenTables
@@ -196,13 +197,18 @@ class Connection:
         cursor = self._start(statement, plain_parameters(parameters))
         if cursor.description is not None and not statement.has_returning:
             if at_once:
-                return Cursor(self._fetch_all(cursor), cursor.description)
+                return self._result(self._fetch_all(cursor), cursor.description)
             self._cursors.add(ref(cursor, self._cursors.discard))
-            return Cursor(iter(partial(self._fetch, cursor.fetchone), None), cursor.description)
+            return self._result(iter(partial(self._fetch, cursor.fetchone), None), cursor.description)
         # An unfinished write would prevent the savepoint of a nested command.
         rows = self._fetch_all(cursor) if statement.has_returning else ()
         count = self.run("select changes()")[0][0] if statement.verb == "with" else cursor.rowcount
-        return Cursor(rows, cursor.description, count, cursor.lastrowid if count else None)
+        return self._result(rows, cursor.description, count, cursor.lastrowid if count else None)
+
+    def _result(self, rows: Iterable[Any], columns: Any, count: int = -1, rowid: int | None = None) -> Cursor:
+        if columns is not None and not self._rules.runs_everywhere:
+            rows = map(row_class(columns), rows)
+        return Cursor(rows, columns, count, rowid)
 
     def _fetch_all(self, cursor: sqlite3.Cursor) -> list[Any]:
         with closing(cursor):  # After an error, its traceback would keep the statement running.
@@ -312,6 +318,8 @@ class Connection:
 
 class Cursor:
     """The result of a statement. Its rows are tuples, and can be read until the command or query ends.
+
+    A row also has its values by name: `row["title"]`, `row.keys()` and `dict(row)` work.
 
     Attributes:
         rowcount: How many rows an INSERT, UPDATE or DELETE has changed; otherwise -1.

@@ -58,10 +58,11 @@ _IMMUTABLE = (
 class Database:
     """The database of a `SqliteMachine`. Commands can change it, and other code can only read it."""
 
-    __slots__ = ("__weakref__", "_store")
+    __slots__ = ("__weakref__", "_store", "_warnings")
 
     def __init__(self, store: Store) -> None:
         self._store = store
+        self._warnings: dict[str, str] = {}
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> Cursor:
         """Run one statement, as `sqlite3.Connection.execute` does.
@@ -85,9 +86,9 @@ class Database:
             )
 
 
-def store_of(database: Database) -> Store:
-    """Return what lies behind `db`, for Oarlock's adapters."""
-    return database._store
+def behind(database: Database) -> tuple[Store, dict[str, str]]:
+    """Return the store of `db`, and the warnings that its member shows, for Oarlock's adapters."""
+    return database._store, database._warnings
 
 
 class SqliteMachine(StateMachine, Transactional):
@@ -199,6 +200,7 @@ class SqliteMachine(StateMachine, Transactional):
         backend = SqliteBackend(self, self.__store)
         backend.reset()  # A query may have run the upgrades, which the log decides from now on.
         self.__is_prepared = True
+        backend.surprises = self.__database._warnings
         return backend
 
     def __oarlock_in_transaction__(self) -> bool:

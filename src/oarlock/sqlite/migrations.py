@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import sqlite3
 from collections.abc import Callable
 
@@ -9,18 +10,20 @@ from oarlock.sqlite.connection import Connection
 from oarlock.sqlite.schema import quoted
 from oarlock.sqlite.writer import Writer
 
+_log = logging.getLogger("oarlock.library")
+
 _MISSING_PARENTS = """
     select child.name, key."table" from sqlite_schema child, pragma_foreign_key_list(child.name) key
     where key."table" collate nocase not in (select name from sqlite_schema)"""
-_TRIGGERS_AND_UNIQUE_INDEXES = """
-    select type, name, tbl_name from sqlite_schema
-    where (type = 'trigger' or sql like 'create unique index %')
+_TRIGGERS_AND_INDEXES = """
+    select type, name, tbl_name, sql like 'create index %' from sqlite_schema
+    where type in ('trigger', 'index') and sql not null
         and tbl_name collate nocase in (select name from sqlite_schema where type = 'table')
     order by name"""
-_UNIQUE_COLUMNS = """
-    select list.name, lower(owner.name), lower(part.name), lower(part.coll)
+_INDEXED_COLUMNS = """
+    select list.name, list."unique", lower(owner.name), lower(part.name), lower(part.coll)
     from sqlite_schema owner, pragma_index_list(owner.name) list, pragma_index_xinfo(list.name) part
-    where list."unique" and not list.partial and part.key
+    where not list.partial and part.key
         and not exists (select 1 from pragma_index_info(list.name) where cid < 0)"""
 _COMPUTED_INDEXES = """
     select distinct list.name
@@ -29,13 +32,13 @@ _COMPUTED_INDEXES = """
         or part.cid in (select cid from pragma_table_xinfo(owner.name) where hidden)"""
 
 _Key = set[tuple[str, str, str]]
-"""The table, name and collation of each column of a unique index."""
+"""The table, name and collation of each column of an index."""
 
 
 def run_upgrade(writer: Writer, upgrade: Callable[[], object]) -> None:
     """Run an upgrade in a transaction that has foreign keys off, and check them afterwards."""
-    counters, attached = _counters(writer), writer.run(_TRIGGERS_AND_UNIQUE_INDEXES)
-    keys = _unique_keys(writer)
+    counters, attached = _counters(writer), writer.run(_TRIGGERS_AND_INDEXES)
+    keys = _keys(writer, only_unique=False)
     writer.dropped.clear()
     writer.call(upgrade)
     writer.check()
@@ -59,27 +62,34 @@ def run_upgrade(writer: Writer, upgrade: Callable[[], object]) -> None:
 
 
 def _check_still_attached(
-    writer: Connection, attached: list[tuple[str, str, str]], keys: dict[str, _Key]
+    writer: Connection, attached: list[tuple[str, str, str, bool]], keys: dict[str, _Key]
 ) -> None:
-    """Refuse a replaced table that lacks a trigger or a unique index, which DROP TABLE removes silently."""
+    """Refuse a replaced table that lacks a trigger or a unique index, which DROP TABLE removes silently.
+
+    Losing another index only costs time, and upgrades that have done so must keep working.
+    """
     present = {(kind, name.lower()) for kind, name in writer.run("select type, name from sqlite_schema")}
     accounted_for = present | writer.dropped
-    present_keys = _unique_keys(writer).values()
-    for kind, name, table in attached:
-        if kind == "index" and keys.get(name) in present_keys:
+    unique_keys, all_keys = (_keys(writer, only_unique=each).values() for each in (True, False))
+    for kind, name, table, is_for_speed in attached:
+        if kind == "index" and keys.get(name) in (all_keys if is_for_speed else unique_keys):
             continue  # A constraint, or an index with another name, may have taken its place.
         if ("table", table.lower()) in present and (kind, name.lower()) not in accounted_for:
-            raise sqlite3.IntegrityError(
+            loss = (
                 f"the table {table} was replaced and has lost the {kind} {name} (create it again, or remove "
                 f"it with DROP {kind.upper()} before you drop the table)"
             )
+            if not is_for_speed:
+                raise sqlite3.IntegrityError(loss)
+            _log.warning("%s", loss)
 
 
-def _unique_keys(writer: Connection) -> dict[str, _Key]:
-    """Return the key of each unique index or constraint that has no expression and no WHERE."""
+def _keys(writer: Connection, *, only_unique: bool) -> dict[str, _Key]:
+    """Return the key of each index or constraint that has no expression and no WHERE."""
     keys: dict[str, _Key] = {}
-    for index, table, column, collation in writer.run(_UNIQUE_COLUMNS):
-        keys.setdefault(index, set()).add((table, column, collation))
+    for index, is_unique, table, column, collation in writer.run(_INDEXED_COLUMNS):
+        if is_unique or not only_unique:
+            keys.setdefault(index, set()).add((table, column, collation))
     return keys
 
 

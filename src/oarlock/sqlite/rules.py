@@ -62,6 +62,11 @@ class Rules:
         self.error: BaseException | None = None
         self.chance = Chance()
 
+    @property
+    def runs_everywhere(self) -> bool:  # compat-data: 0.7
+        """Whether every member runs the present command, which then has to do what it did on 0.7."""
+        return self._written is not None and not self.chance.is_allowed
+
     def authorize(
         self, action: int, name: str | None, detail: str | None, database: str | None, _: object
     ) -> int:
@@ -69,7 +74,7 @@ class Rules:
             return sqlite3.SQLITE_OK
         if self._written is not None:
             self._written.note_action(action, name or "")
-        if self._written is not None and not self.chance.is_allowed:  # compat-data: 0.7
+        if self.runs_everywhere:
             objection = _basic_objection(action, name or "", database)
         elif action == sqlite3.SQLITE_PRAGMA and self._is_needless((name or "").lower(), detail):
             return sqlite3.SQLITE_IGNORE

@@ -165,7 +165,7 @@ class Writer(Connection):
         count, rowid = cursor.rowcount, cursor.lastrowid or 0
         if count < 0 and not statement.changes_schema:  # `sqlite3` only knows the usual first words.
             [(count,)] = self.run("select changes()")
-        result = Cursor(rows, cursor.description, count, rowid if count else None)
+        result = self._result(rows, cursor.description, count, rowid if count else None)
         return result, (max(count, 0), rowid, checksum_of_rows(rows))
 
 

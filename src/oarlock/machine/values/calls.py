@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.machine.declare import kind_of, options_of
+from oarlock.machine.direct_calls import Transactional
 from oarlock.machine.evolution.compatibility import Node, Problem, checksum, mismatches
 from oarlock.machine.evolution.placement import have_moved, placed
 from oarlock.machine.evolution.schema import Defaults, Schema
@@ -93,7 +94,8 @@ class MethodSignature:
                 Gate(annotation, boundary, f"{self.qualname}: argument {name}")
                 for name, annotation in zip(self.names, self.annotations, strict=True)
             ]
-            self.results = Results(hints.get("return", Any), self.qualname)
+            from_tables = isinstance(machine, Transactional)
+            self.results = Results(hints.get("return", Any), self.qualname, from_tables=from_tables)
         except TypeError as error:
             raise UsageError(
                 f"{function.__qualname__}: a type in its annotations cannot be stored: {error}"
@@ -472,6 +474,8 @@ def spec_of(
         current: Whether the signature has to describe all subclasses that are loaded now.
     """
     kind = getattr(machine, "__orig_class__", type(machine)) if isinstance(machine, GenericMachine) else None
+    if isinstance(machine, Transactional):  # A mixin may share the method with a class of objects.
+        kind = Transactional
     specs: dict[object, MethodSignature] = function.__dict__.setdefault(_SPECS, {})
     if kind not in specs or (current and specs[kind].is_outdated):
         specs[kind] = MethodSignature(function, machine)

@@ -20,6 +20,8 @@ from oarlock.machine.values.graph import LEAF, OBJECT, Comparison, Difference, a
 from oarlock.machine.values.pydantic_models import encode_value, is_model
 from oarlock.machine.values.reader import Reader
 from oarlock.machine.values.records import Style, style_of
+from oarlock.machine.values.rows import plain_row
+from oarlock.machine.values.table_models import is_relationship
 from oarlock.machine.values.tags import SEQUENCES, Tagger, alternative_for, is_encodable
 from oarlock.machine.values.type_tree import Kind, Tree, tree_of
 
@@ -47,6 +49,7 @@ class Change(NamedTuple):
     time: TimeChange | None = None
     is_replaced: bool = False
     """Whether the value would get another class, or an aware time would become another one."""
+    is_relationship: bool = False
 
     def __str__(self) -> str:
         place = f"in {self.path.removeprefix('.')}, " if self.path else ""
@@ -88,7 +91,7 @@ class Conversions:
     def unlisted(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         if type(given) in ATOMS and type(given) is type(received) and given == received:
             return iter(())
-        return _RULES[tree.kind](self, tree, given, received, place)
+        return _RULES[tree.kind](self, tree, plain_row(given), received, place)
 
     def _untyped(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         if type(given) is type(received) and type(given) in (list, tuple, dict):
@@ -187,8 +190,9 @@ class Conversions:
         if own is None:
             yield from _compared(given, received, place)
         elif own.is_model and is_model(type(given)) and _is_equal(given, received):
-            # Pydantic's equality covers the classes and all fields, but no time zones.
-            yield from (each for each in self._attributes(own, given, received, place) if each.time)
+            # Pydantic's equality covers the classes and all fields, but no time zones or relationships.
+            changes = self._attributes(own, given, received, place)
+            yield from (each for each in changes if each.time or each.is_relationship)
         elif type(given) is type(received) and own.record.style is not Style.TYPED_DICT:
             yield from self._attributes(own, given, received, place)
         else:
@@ -204,6 +208,11 @@ class Conversions:
             below = place.below(f".{name}")
             if name in theirs:
                 changes = list(self.unlisted(declared.get(name, _ANY), value, theirs[name], below))
+            elif is_relationship(tree.cls, name):
+                if self._other_models or not value:
+                    continue  # Whether a result has it depends only on what its session happened to load.
+                what, advice = "the relationship would be lost", "pass its rows separately"
+                changes = [Change(below.path, what, advice, is_relationship=True)]
             else:
                 changes = [Change(below.path, "the value would be lost", "declare it as a field")]
             if changes and _is_helper(tree, name, value):

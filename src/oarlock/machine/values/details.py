@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Container, Sequence
 from copy import deepcopy
-from datetime import datetime, timedelta, timezone
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from itertools import filterfalse
 from types import MemberDescriptorType
 from typing import Any, NamedTuple
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -36,6 +37,7 @@ _FACTORIES: dict[str, Any] = {
     each.__name__: each for each in (bool, int, float, str, list, set, dict, Decimal, Counter, deque)
 }
 _ABSENT = object()
+_PARSED = (date, time, timedelta, Decimal, UUID)
 
 
 class Details(msgspec.Struct, omit_defaults=True):
@@ -263,6 +265,7 @@ def with_details(
     *,
     trusted: bool = True,
     as_0_3: bool = False,
+    as_annotated: bool = False,
     shared: dict[int, Any] | None = None,
 ) -> Any:
     """Return a decoded value with its details. Details that do not fit the value's class are ignored.
@@ -271,6 +274,7 @@ def with_details(
         trusted: If False, the details can neither replace a field nor share an object, which would bypass
             validation.
         as_0_3: Whether to ignore the details of an inherited slot, as members do before feature level 3.
+        as_annotated: Whether a field stays a date or a `Decimal`, although the original had a text or number.
         shared: Collects the shared objects by number, for a value that is decoded in several pieces.
 
     Raises:
@@ -278,7 +282,7 @@ def with_details(
     """
     if details is None:
         return decoded
-    return _apply(decoded, details, _Pass({} if shared is None else shared, trusted, as_0_3))
+    return _apply(decoded, details, _Pass({} if shared is None else shared, trusted, as_0_3, as_annotated))
 
 
 class _Pass(NamedTuple):
@@ -287,6 +291,7 @@ class _Pass(NamedTuple):
     shared: dict[int, Any]
     trusted: bool
     as_0_3: bool
+    as_annotated: bool
     enums: Sequence[Any] = ()
     """The enums of the innermost field of a model."""
 
@@ -345,6 +350,8 @@ def _apply_to_object(value: Any, details: Details, how: _Pass) -> Any:
         if name in inner
     }
     extra = {current_name(cls, name): each for name, each in (details.extra or {}).items()}
+    if extra and how.as_annotated:
+        extra = {name: _as_parsed(each, attributes(value).get(name)) for name, each in extra.items()}
     new |= {name: each for name, each in extra.items() if how.trusted or _is_undeclared(cls, name)}
     for name, each in new.items():
         if not how.as_0_3 and _is_slot(cls, name):
@@ -352,6 +359,14 @@ def _apply_to_object(value: Any, details: Details, how: _Pass) -> Any:
         else:
             value = _with_attribute(value, name, each)
     return value
+
+
+def _as_parsed(plain: Any, decoded: Any) -> Any:
+    """Return plain data with the dates and decimals into which its annotation has turned it."""
+    if type(plain) is type(decoded) and type(plain) in (list, dict) and len(plain) == len(decoded):
+        items = [*map(_as_parsed, _items(plain), _items(decoded))]
+        return items if type(plain) is list else dict(zip(items[::2], items[1::2], strict=True))
+    return decoded if isinstance(decoded, _PARSED) and plain is not None else plain
 
 
 def _apply_to_container(value: Any, details: Details, how: _Pass) -> Any:

@@ -36,6 +36,7 @@ from oarlock.machine.values.details import Details, add_keys, unset_fields, zone
 from oarlock.machine.values.graph import OBJECT, attributes, caches_of, layout
 from oarlock.machine.values.model_types import dump_exact, load_exact, model_type
 from oarlock.machine.values.records import Style
+from oarlock.machine.values.rows import plain_class
 from oarlock.machine.values.tags import TAG
 from oarlock.machine.values.type_tree import Kind, Tree
 
@@ -311,7 +312,7 @@ def _check_all(rule: _Rule, items: Collection[Any], proof: Proof) -> _ByPlace:
 
 
 def _check_class(cls: type, values: Collection[Any]) -> None:
-    if set(map(type, values)) != {cls}:
+    if set(map(plain_class, set(map(type, values)))) != {cls}:
         raise _Unproven
 
 
@@ -330,7 +331,7 @@ def _items(cls: Any, item: _Rule) -> _Rule:
     is_mutable = layout(cls).mutable
 
     def check(value: Any, proof: Proof) -> Details | None:
-        if type(value) is not cls:
+        if type(value) is not cls and plain_class(type(value)) is not cls:
             raise _Unproven
         if is_mutable:
             proof.objects.append(value)
@@ -367,7 +368,7 @@ def _places(rules: list[_Rule]) -> _Rule:
     places = [(place, rule.classes, rule.check) for place, rule in enumerate(rules)]
 
     def check(value: Any, proof: Proof) -> Details | None:
-        if type(value) is not tuple or len(value) != len(places):
+        if plain_class(type(value)) is not tuple or len(value) != len(places):
             raise _Unproven
         inner: dict[str | int, Details] = {}
         for place, classes, check_item in places:
@@ -377,6 +378,7 @@ def _places(rules: list[_Rule]) -> _Rule:
 
     def check_columns(values: Collection[Any], proof: Proof) -> _ByPlace:
         _check_class(tuple, values)
+        values = [*map(tuple, values)]  # Indexing a `Row` is slow.
         if set(map(len, values)) != {len(places)}:
             raise _Unproven
         inner = _check_fields(dict(enumerate(rules)), itemgetter, values, proof)

@@ -19,6 +19,7 @@ from oarlock.machine.evolution.renames import has_renames
 from oarlock.machine.values.atoms import FLOAT_INTEGER_MAX
 from oarlock.machine.values.records import Style
 from oarlock.machine.values.round_trip import is_plain
+from oarlock.machine.values.rows import plain_class
 from oarlock.machine.values.type_tree import Kind, Tree
 
 Test = Callable[[Any], bool]
@@ -83,11 +84,13 @@ def _container_test(tree: Tree, tests: list[Test | None]) -> Test:
     if tree.kind is Kind.ITEMS:
         alike = (list, tuple) if cls in (list, tuple) else (cls,)
         item = typing.cast(Test, tests[0])
-        return lambda value: type(value) in alike and all(map(item, value))
+        return lambda value: plain_class(type(value)) in alike and all(map(item, value))
     if tree.kind is Kind.PLACES:
         places = [(place, test) for place, test in enumerate(tests) if test]
         return lambda value: (
-            type(value) is tuple and len(value) == len(tests) and all(test(value[n]) for n, test in places)
+            plain_class(type(value)) is tuple
+            and len(value) == len(tests)
+            and all(test(value[n]) for n, test in places)
         )
     key, item_or_none = tests
     return lambda value: (

@@ -30,13 +30,14 @@ from oarlock.machine.values.graph import Comparison, is_plainly_equal
 from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of
 from oarlock.machine.values.reader import Reader
 from oarlock.machine.values.round_trip import may_lose_zones
+from oarlock.machine.values.rows import plain_class
 from oarlock.machine.values.tags import UnknownClass
 from oarlock.machine.values.type_tree import Tree, with_subclasses
 from oarlock.machine.values.warnings import has_warned, warn_once
 
 ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
-_PLAIN_RECORD = "copy its fields into a plain record, such as a dataclass, or a SQLModel without `table=True`"
+_PLAIN_RECORD = "copy its fields into a plain record, such as a dataclass"
 
 
 class Boundary(enum.Enum):
@@ -195,7 +196,7 @@ class Gate:
         """Like `copy`, at any depth, but without tags and details. Raises `Rejected`."""
         received = self._decode(self.codec.decode_untagged, _encode(self.codec.tagged(value, tags=False)))
         for each in () if self._is_untyped_result else Comparison().differences(value, received):
-            if not (each.is_sharing or set(each.classes or (object,)) <= {list, tuple}):
+            if not (each.is_sharing or set(map(plain_class, each.classes or (object,))) <= {list, tuple}):
                 raise Rejected(f"{each.what}, because it is nested too deeply")
         return received
 

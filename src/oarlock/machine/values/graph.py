@@ -32,6 +32,7 @@ from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, is_increme
 from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.columns import ROWS_MIN, as_columns
 from oarlock.machine.values.pydantic_models import is_model
+from oarlock.machine.values.table_models import is_table, without_state
 from oarlock.machine.versions import declared_by
 
 LEAF, SEQUENCE, SET, MAP, OBJECT = "leaf", "sequence", "set", "map", "object"
@@ -135,6 +136,8 @@ def _attributes_of(cls: Any) -> Callable[[Any], dict[str, Any]]:
             return found
         return {name: each for name, each in found.items() if name not in ignored}
 
+    if is_table(cls):
+        return lambda value: without_state(attributes(value))
     return _native_state if native or generator else attributes
 
 

@@ -13,6 +13,8 @@ from typing import Any
 
 import msgspec
 
+from oarlock.machine.values.table_models import check_loaded, is_sqlmodel, is_table, with_typed_fields
+
 
 class Incomplete(Exception):
     """A record cannot be built without its own code, which has failed."""
@@ -42,6 +44,7 @@ def fields_of(value: Any) -> Any:
             f"{type(value).__name__} cannot be stored: use plain data, a dataclass, a msgspec.Struct or a "
             "Pydantic model"
         )
+    check_loaded(value)
     try:  # A value of an unexpected class needs no warning, because it is compared with its copy.
         return value.model_dump(mode="json", by_alias=False, round_trip=True, warnings=False)
     except UnicodeDecodeError as error:
@@ -63,7 +66,8 @@ def from_fields(kind: Any, value: Any) -> Any:
         return value
     # Go through JSON: strict models accept dates and decimals as strings only in JSON mode.
     try:
-        return kind.model_validate_json(msgspec.json.encode(value), by_alias=False, by_name=True)
+        model = kind.model_validate_json(msgspec.json.encode(value), by_alias=False, by_name=True)
+        return with_typed_fields(model)
     except TypeError:
         _check_release(kind)
         raise
@@ -110,15 +114,23 @@ def validate(kind: Any, plain: dict[str, Any], built: dict[str, Any]) -> Any:
         return from_fields(kind, plain["root"] if kind.__pydantic_root_model__ else plain)
     fields = built["root"] if kind.__pydantic_root_model__ else plain | built
     try:
-        return kind.model_validate(fields, strict=False, by_alias=False, by_name=True)
+        return validate_by_name(kind, fields, strict=False)
     except TypeError:
         _check_release(kind)
         raise
 
 
+def validate_by_name(kind: Any, fields: Any, *, strict: bool | None = None) -> Any:
+    """Call `model_validate` without aliases. SQLModel overrides that method, and lacks these options."""
+    build = kind.__pydantic_validator__.validate_python if is_sqlmodel(kind) else kind.model_validate
+    return with_typed_fields(build(fields, strict=strict, by_alias=False, by_name=True))
+
+
 def construct(kind: Any, plain: dict[str, Any], built: dict[str, Any], read: Callable[[str], Any]) -> Any:
     """Return a model without running its validators, or None if it might lack something."""
     fields, stored = kind.model_fields, plain.keys() | built.keys()
+    if is_table(kind):
+        return None  # It would lack SQLAlchemy's state.
     if kind.__private_attributes__ and kind.__pydantic_decorators__.model_validators:
         return None  # These validators may compute the private attributes.
     if any(each.is_required() and name not in stored for name, each in fields.items()):

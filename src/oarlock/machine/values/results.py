@@ -30,6 +30,7 @@ from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Passed, Reje
 from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.reader import Reader
 from oarlock.machine.values.round_trip import comparison_for, may_lose_zones, with_zones
+from oarlock.machine.values.rows import Row, plain_row
 from oarlock.machine.values.type_tree import Kind, tree_of
 from oarlock.machine.values.unordered_checksum import unordered
 
@@ -52,6 +53,9 @@ class UnreadableResult(UsageError):
 class Results:
     """The results of one method.
 
+    Args:
+        from_tables: Whether they come from SQLite, which has only texts and floats for dates and decimals.
+
     Attributes:
         immutable: The types whose values need no copy.
         may_have_details: Whether a call has to ask for the details.
@@ -61,8 +65,8 @@ class Results:
         TypeError: The values of the annotation cannot be decoded.
     """
 
-    def __init__(self, annotation: Any, qualname: str) -> None:
-        self._qualname = qualname
+    def __init__(self, annotation: Any, qualname: str, *, from_tables: bool = False) -> None:
+        self._qualname, self._from_tables = qualname, from_tables
         self.gate = Gate(annotation, Boundary.RESULT, f"the result of {qualname}")
         self._codec = self.gate.codec
         self.schema = Schema(annotation, subclasses=True)
@@ -82,7 +86,7 @@ class Results:
         if type(result) in self.immutable:
             return result
         if self._flat is not None and _is_long_and_flat(result, self._flat):
-            return result.copy()
+            return _shallow_copy(result)
         if passed := self.gate.pass_exact(result):
             return passed.received
         encoded = self.encode(result)
@@ -90,6 +94,8 @@ class Results:
             passed = self._pass_inexact(result)
         except Rejected as error:
             raise UnreadableResult(self._text(error), encoded) from None
+        if self._from_tables and passed is not None and passed.details is not None:
+            return self.decode(_joined(*self._parts(result, encoded, passed)))
         return self.decode(encoded) if passed is None else passed.received
 
     def encode_for(self, shape: int, result: Any, plain: bytes = b"") -> bytes:
@@ -108,7 +114,7 @@ class Results:
         else:
             encoded, details = self._parts(result, plain, passed)
         if shape and details != Details():
-            return _WITH_DETAILS + encode_value((msgspec.Raw(encoded), details))
+            return _joined(encoded, details)
         return plain if encoded == plain else encoded
 
     def _parts(self, result: Any, plain: bytes, passed: Passed) -> tuple[bytes, Details]:
@@ -214,7 +220,7 @@ class Results:
             value = codec.load(encoded, partial(Reader(untyped=True).read, codec.tree), untyped=True)
         else:
             value = self._decode_plain(encoded)
-        return with_details(value, placed(details, value, encoded))
+        return with_details(value, placed(details, value, encoded), as_annotated=self._from_tables)
 
     def _text(self, error: Exception) -> str:
         return f"{self._qualname} ran, but its result cannot be returned: {reason(error)}"
@@ -241,6 +247,21 @@ def _only_atoms(annotation: Any) -> Any:
 def _is_long_and_flat(result: Any, flat: Exactness) -> bool:
     proof = flat.prove(result) if type(result) in _COLLECTIONS and len(result) >= _LONG else None
     return proof is not None and not proof.has_integers_as_floats
+
+
+def _shallow_copy(result: Any) -> Any:
+    """Copy a flat collection, with plain tuples for its rows, as a caller in another process gets them."""
+    is_dict = type(result) is dict
+    classes = {*map(type, result), *map(type, result.values() if is_dict else ())}
+    if not any(issubclass(each, Row) for each in classes):
+        return result.copy()
+    if is_dict:
+        return {plain_row(key): plain_row(each) for key, each in result.items()}
+    return type(result)(map(tuple, result))
+
+
+def _joined(encoded: bytes, details: Details) -> bytes:
+    return _WITH_DETAILS + encode_value((msgspec.Raw(encoded), details))
 
 
 def split_result(encoded: bytes) -> tuple[bytes, Details | None]:

@@ -1,0 +1,92 @@
+"""Makes up for the ways in which a SQLModel with `table=True` differs from other Pydantic models.
+
+It does not validate, so a decoded date would stay a text. It also has SQLAlchemy's state among its
+attributes, and loses its fields when its session commits. The imports are safe wherever such a model exists.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any, get_args
+
+_CACHED = 4096
+_STATE = "_sa_instance_state"
+
+
+def is_sqlmodel(cls: Any) -> bool:
+    return hasattr(cls, "__sqlmodel_relationships__")
+
+
+def is_table(cls: Any) -> bool:
+    return is_sqlmodel(cls) and bool(cls.model_config.get("table"))
+
+
+def is_relationship(cls: Any, name: str) -> bool:
+    return name in getattr(cls, "__sqlmodel_relationships__", ())
+
+
+def without_state(attributes: dict[str, Any]) -> dict[str, Any]:
+    """Return the attributes that are data, in an order that does not depend on how they were loaded."""
+    return {name: attributes[name] for name in sorted(attributes) if name != _STATE}
+
+
+def check_loaded(model: Any) -> None:
+    """Raise `ValueError` if a row in a model lacks fields, which its copy would fill with defaults."""
+    for table in _tables_in(model):
+        if missing := type(table).model_fields.keys() - vars(table).keys():
+            from sqlalchemy import inspect
+
+            if inspect(table).has_identity:
+                raise ValueError(
+                    f"{type(table).__name__}.{min(missing)} is not loaded: call `session.refresh` after the "
+                    "commit, or open the session with `expire_on_commit=False`"
+                )
+
+
+def with_typed_fields(model: Any) -> Any:
+    """Give the fields of the tables in a decoded model their annotated types. Raises `ValueError`."""
+    for table in _tables_in(model):
+        values = vars(table)
+        for name, adapter in _adapters(table.__class__).items():
+            if values.get(name) is not None:  # The database may fill in a field that cannot be None.
+                values[name] = adapter.validate_python(values[name], by_alias=False, by_name=True)
+    return model
+
+
+@lru_cache(_CACHED)
+def _adapters(cls: Any) -> dict[str, Any]:
+    from pydantic import PydanticSchemaGenerationError, TypeAdapter
+
+    adapters: dict[str, Any] = {}
+    for name, field in cls.model_fields.items():
+        try:
+            adapters[name] = TypeAdapter(field.annotation)
+        except PydanticSchemaGenerationError:
+            continue  # The comparison with the original finds out whether such a value has arrived.
+    return adapters
+
+
+def _tables_in(value: Any) -> Iterator[Any]:
+    cls: Any = type(value)
+    if _may_have_tables(cls):
+        if is_table(cls):
+            yield value
+        else:
+            yield from _tables_in(vars(value))
+    elif issubclass(cls, (list, tuple, dict)):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _tables_in(each)
+
+
+@lru_cache(_CACHED)
+def _may_have_tables(cls: Any) -> bool:
+    left, seen = [cls], set()
+    while left:
+        left += get_args(each := left.pop())
+        if isinstance(each, type) and each not in seen:
+            if is_sqlmodel(each):
+                return True
+            seen.add(each)
+            left += [field.annotation for field in getattr(each, "__pydantic_fields__", {}).values()]
+    return False

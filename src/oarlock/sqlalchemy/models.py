@@ -1,0 +1,121 @@
+"""`ModelCheck`: reports a model that differs from its table.
+
+An upgrade that calls `create_all` gives a new cluster today's models, whereas an old cluster keeps its
+tables. A difference is only a warning: all members would find it at once, and the program may work well.
+"""
+
+from __future__ import annotations
+
+import logging
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from itertools import accumulate
+from typing import Any
+from weakref import WeakSet
+
+from sqlalchemy import Dialect, Table
+from sqlalchemy.exc import CompileError
+from sqlalchemy.schema import CreateIndex, CreateTable
+from sqlalchemy.sql.visitors import iterate
+
+from oarlock.machine.versions import current_version
+from oarlock.sqlite.machine import Database
+from oarlock.sqlite.schema import find_tokens, name_in
+from oarlock.sqlite.store import Store
+
+_log = logging.getLogger("oarlock.library")
+
+_DEFINITIONS = """
+    select sql from sqlite_schema
+    where tbl_name = ? collate nocase and type in ('table', 'index') and sql not like 'create virtual %'
+    order by type desc"""
+_FACTS = """
+    select printf('the column %s %s', name, case
+        when type like '%int%' then 'integer'
+        when type like '%char%' or type like '%clob%' or type like '%text%' then 'text'
+        when type like '%blob%' or type = '' then 'blob'
+        when type like '%real%' or type like '%floa%' or type like '%doub%' then 'real'
+        else 'numeric' end) || case when pk then ' primary key' when "notnull" then ' not null' else '' end
+    from pragma_table_xinfo(:table)
+    union select printf('the default %s for %s', dflt_value, name)
+    from pragma_table_xinfo(:table) where dflt_value not null
+    union select printf('the foreign key from %s to %s (on delete %s, on update %s)',
+        "from", "table", on_delete, on_update)
+    from pragma_foreign_key_list(:table)
+    union select printf('the %s%sindex on (%s)',
+        iif(partial, 'partial ', ''), iif("unique", 'unique ', ''),
+        (select group_concat(ifnull(name, 'an expression'), ', ') from pragma_index_info(list.name)))
+    from pragma_index_list(:table) list where origin != 'pk'"""
+"""Types count by their affinity, and indexes without their names, because only that affects the rows."""
+
+
+class ModelCheck:
+    """Compares each table once, when a statement first uses its `MetaData` after the last upgrade."""
+
+    def __init__(self, store: Store, version: int, warnings: dict[str, str]) -> None:
+        self._store, self._version, self._warnings = store, version, warnings
+        self._statements: WeakSet[Any] = WeakSet()
+        self._tables: set[str] = set()
+
+    def before_statement(self, context: Any, **_: Any) -> None:
+        compiled = context and context.compiled
+        if compiled is None or compiled in self._statements or context.isddl or not self._is_upgraded():
+            return
+        used = (getattr(each, "table", each) for each in iterate(compiled.statement))
+        for metadata in {each.metadata for each in used if isinstance(each, Table)}:
+            for table in [each for each in metadata.tables.values() if each.name not in self._tables]:
+                with suppress(CompileError, sqlite3.Error):  # Such a model cannot have created its table.
+                    self._compare(table, context.dialect)
+                self._tables.add(table.name)
+        self._statements.add(compiled)
+
+    def _is_upgraded(self) -> bool:
+        version, copy = current_version.get(), self._store.copy
+        is_migrating = copy.is_writing and copy.writer.is_migrating
+        return not is_migrating and (version is None or version.number == self._version)
+
+    def _compare(self, table: Table, dialect: Dialect) -> None:
+        if not (stored := self._definitions(table.name)):
+            return  # It may belong to another database. If not, using it fails.
+        parts: list[Any] = [CreateTable(table), *map(CreateIndex, table.indexes)]
+        declared = _facts(table.name, [str(each.compile(dialect=dialect)) for each in parts])
+        present = _facts(table.name, stored)
+        extra = present - declared
+        if self._definitions("alembic_version"):  # A migration needs a default to fill a new column.
+            extra = {each for each in extra if each.split()[1] != "default"}
+        sides = {"model": declared - present, "table": extra}
+        if found := [f"only the {side} has {', '.join(sorted(own))}" for side, own in sides.items() if own]:
+            self._warnings[f"model of {table.name}"] = text = (
+                f"the table {table.name} of {self._store.label} differs from its model: {'; '.join(found)}. "
+                f"Change the table in an upgrade to version {self._version + 1}, or correct the model"
+            )
+            _log.warning("%s", text)
+
+    def _definitions(self, table: str) -> list[str]:
+        return [sql for (sql,) in Database(self._store).execute(_DEFINITIONS, (table,))]
+
+
+def _facts(table: str, definitions: list[str]) -> set[str]:
+    """Describe a table and its indexes, however their definitions are worded."""
+    with closing(sqlite3.connect(":memory:")) as scratch:
+        for each in definitions:
+            scratch.execute(each)
+        facts = {fact.lower() for (fact,) in scratch.execute(_FACTS, {"table": table})}
+    return facts.union(*map(_clauses, definitions))
+
+
+def _clauses(sql: str) -> Iterator[str]:
+    """Yield the parts of a definition that no pragma describes."""
+    words = [each[0] if each[0][0] == "'" else name_in(each[0]) for each in find_tokens(sql)]
+    for start, word in enumerate(words):
+        rest = words[start + 1 :]
+        if word in ("check", "as") and rest[:1] == ["("]:
+            depths = [*accumulate((each == "(") - (each == ")") for each in rest)]
+            yield f"the clause {word} ({' '.join(rest[1 : depths.index(0)])})"
+        elif word == "collate":
+            yield f"the collation {rest[0]}"
+        elif word == "where" and words[1] != "table":
+            yield f"the clause where {' '.join(rest)}"
+        elif word in ("autoincrement", "deferred"):
+            yield f"the clause {word}"

@@ -1,0 +1,180 @@
+"""Sessions and connections behave as on plain SQLite, inside a command that is all or nothing."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Callable
+from contextlib import closing, suppress
+from datetime import date
+from typing import Any
+from uuid import UUID, uuid4
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
+
+import oarlock
+from oarlock import CommandFailed, UsageError
+from oarlock.machine.backends.base import QueryInterrupted
+from oarlock.machine.versions import encode_switch
+from oarlock.sqlalchemy import engine
+from tests.sqlite.members import Leader, Member, Script
+from tests.sqlite.test_statement_log import ANN, assert_replays
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+LINKS = sa.Table(
+    "links",
+    Base.metadata,
+    sa.Column("post", sa.ForeignKey("posts.id")),
+    sa.Column("tag", sa.ForeignKey("tags.id")),
+)
+
+
+class Tag(Base):
+    __tablename__ = "tags"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    name: Mapped[str] = mapped_column(unique=True)
+
+
+class Post(Base):
+    __tablename__ = "posts"
+    id: Mapped[UUID] = mapped_column(primary_key=True, default=uuid4)
+    data: Mapped[bytes] = mapped_column(default=b"\xff")
+    tags: Mapped[list[Tag]] = relationship(secondary=LINKS)
+
+
+def leader_for(work: Callable[[sa.Engine], Any]) -> Leader:
+    class Blog(oarlock.SqliteMachine, version=2):
+        @oarlock.upgrade(to=2)
+        def create(self) -> None:
+            Base.metadata.create_all(engine(self))
+
+        @oarlock.command
+        def run(self) -> Any:
+            return work(engine(self))
+
+    (leader := Leader(Blog())).apply(encode_switch(2))
+    return leader
+
+
+def run(leader: Leader) -> Any:
+    return leader.submit(type(leader.machine).run)
+
+
+def names(bind: sa.Engine) -> list[str]:
+    with Session(bind) as session:
+        return sorted(session.scalars(sa.select(Tag.name)))
+
+
+def relate(bind: sa.Engine) -> Any:
+    with Session(bind) as session:
+        tags = [Tag(name=each) for each in "abc"]
+        session.add_all([first := Post(tags=tags), second := Post(tags=tags[1:])])
+        session.commit()
+        session.delete(first)
+        session.commit()
+        return [second.data, len(second.tags), session.query(LINKS).count()]
+
+
+def undo_parts(bind: sa.Engine) -> None:
+    with Session(bind) as session:
+        for name in "aab":
+            with suppress(sa.exc.IntegrityError), session.begin_nested():
+                session.add(Tag(name=name))
+        session.commit()
+        session.add_all([Tag(name="c"), Tag(name="a")])
+        with pytest.raises(sa.exc.IntegrityError):
+            session.commit()
+        session.rollback()
+        session.add(Tag(name="never committed"))
+        session.flush()
+
+
+def overlap(bind: sa.Engine) -> None:
+    with Session(bind) as reader, bind.connect() as first, bind.connect() as second:
+        reader.get(Tag, 1)
+        first.execute(sa.insert(Tag), {"name": "a"})
+        with pytest.raises(sa.exc.OperationalError, match="database is locked"):
+            second.execute(sa.insert(Tag), {"name": "b"})
+        first.commit()
+
+
+def autocommit(bind: sa.Engine) -> Any:
+    with bind.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        return connection.execute(sa.insert(Tag), [{"name": "a"}, {"name": "b"}]).rowcount
+
+
+def reflect(bind: sa.Engine) -> Any:
+    (metadata := sa.MetaData()).reflect(bind)
+    return [[str(each), len(each.c), len(each.constraints)] for each in metadata.sorted_tables]
+
+
+@pytest.mark.parametrize("work", [relate, undo_parts, overlap, autocommit, reflect])
+def test_a_program_does_what_it_does_on_a_plain_file(work: Any, tmp_path: Any) -> None:
+    plain = sa.create_engine(f"sqlite:///{tmp_path}/plain.db?timeout=0", poolclass=sa.NullPool)
+    Base.metadata.create_all(plain)
+    leader = leader_for(work)
+    assert (run(leader), names(engine(leader.machine))) == (work(plain), names(plain))
+    assert not leader.adapter.backend.surprises
+    assert_replays(leader)
+
+
+def fail_after_commit(bind: sa.Engine) -> None:
+    relate(bind)
+    raise LookupError("too late")
+
+
+def abandon(bind: sa.Engine) -> None:
+    Session(bind).execute(sa.insert(Tag), {"name": "a"})
+    gc.collect(1)
+
+
+@pytest.mark.parametrize(("work", "text"), [(fail_after_commit, "too late"), (abandon, "neither committed")])
+def test_a_failed_command_leaves_nothing(work: Any, text: str) -> None:
+    with pytest.raises(CommandFailed, match=text):
+        run(leader := leader_for(work))
+    assert leader.rows() == {}
+
+
+def test_a_transaction_cannot_continue_in_a_later_command() -> None:
+    leader = leader_for(lambda _: kept.execute(sa.insert(Tag), {"name": "a"}).rowcount)
+    with engine(leader.machine).connect() as kept:
+        for text in ("neither committed", "belongs to another command"):
+            with pytest.raises(CommandFailed, match=text):
+                run(leader)
+
+
+def test_only_a_command_on_the_leader_can_write() -> None:
+    class Old(Script):
+        @oarlock.command
+        def add(self) -> None:
+            with engine(self).begin() as connection:
+                connection.exec_driver_sql(ANN)
+
+    with pytest.raises(CommandFailed, match=r"cannot write yet.*upgrade\(\)"):
+        Member(Old()).submit(Old.add)
+    with pytest.raises(UsageError, match="only a command can change"):
+        relate(engine(leader_for(relate).machine))
+    with pytest.raises(UsageError, match="needs a SqliteMachine"):
+        engine(Old)
+
+
+def test_a_slow_query_is_interrupted_and_then_sees_one_state() -> None:
+    leader = leader_for(relate)
+    backend, bind = leader.adapter.backend, engine(leader.machine)
+    with pytest.raises(QueryInterrupted):
+        backend.read(lambda: backend.interruptibly(lambda: names(bind), lambda: True))
+    with closing(backend.pin()) as pin:
+        run(leader)
+        assert (pin.read(lambda: names(bind)), names(bind)) == ([], ["a", "b", "c"])
+
+
+def test_the_usual_listener_and_untyped_dates_work() -> None:
+    bind = engine(Script())
+    sa.event.listen(bind, "connect", lambda raw, _: raw.cursor().execute("PRAGMA foreign_keys=ON"))
+    with bind.connect() as connection:
+        assert connection.scalar(sa.text("select :day"), {"day": date(2020, 1, 2)}) == "2020-01-02"

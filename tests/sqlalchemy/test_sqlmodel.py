@@ -1,0 +1,107 @@
+"""The tables of SQLModel are good arguments and results."""
+
+import enum
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from typing import Any
+from uuid import UUID, uuid4
+
+import pytest
+from sqlmodel import JSON, Field, Relationship, Session, SQLModel, select
+
+import oarlock
+from oarlock import UsageError
+from oarlock.machine.values.results import Results
+from oarlock.machine.versions import encode_switch
+from oarlock.sqlalchemy import engine
+from tests.sqlite.members import Leader
+from tests.sqlite.test_statement_log import assert_replays
+
+
+class Side(enum.Enum):
+    PORT = "port"
+
+
+class Boat(SQLModel, table=True):
+    id: int = Field(default=None, primary_key=True)
+    crew: list["Rower"] = Relationship(back_populates="boat")
+
+
+class Person(SQLModel):
+    born: date
+
+
+class Rower(Person, table=True):
+    id: UUID = Field(default_factory=uuid4, primary_key=True)
+    joined: datetime = Field(default_factory=lambda: datetime.now(UTC))
+    fee: Decimal = Field(default=Decimal("1.10"), max_digits=5, decimal_places=2)
+    side: Side = Side.PORT
+    notes: dict[str, Any] = Field(default={"a": [1]}, sa_type=JSON)
+    boat_id: int | None = Field(default=None, foreign_key="boat.id")
+    boat: Boat | None = Relationship(back_populates="crew")
+
+
+class Page(SQLModel):
+    rowers: list[Rower]
+
+
+class Club(oarlock.SqliteMachine, version=2):
+    @oarlock.upgrade(to=2)
+    def create(self) -> None:
+        SQLModel.metadata.create_all(engine(self))
+
+    @oarlock.command
+    def join(self, rower: Rower, boat: Boat, refreshes: bool = True) -> Rower:
+        with Session(engine(self)) as session:
+            rower.boat = boat
+            session.add(rower)
+            session.commit()
+            if refreshes:
+                session.refresh(rower)
+                assert rower.boat.crew == [rower]
+            return rower
+
+
+BORN = date(2000, 1, 2)
+
+
+@pytest.fixture
+def club() -> Leader:
+    (leader := Leader(Club())).apply(encode_switch(2))
+    return leader
+
+
+def test_a_table_keeps_its_types_in_both_directions(club: Leader, caplog: Any) -> None:
+    stored = club.submit(Club.join, given := Rower(born=BORN), Boat())
+    assert stored.model_dump() == given.model_dump() | {"boat_id": 1}
+    assert (stored.boat, club.adapter.backend.surprises, caplog.text) == (None, {}, "")
+    assert_replays(club)
+
+
+@pytest.mark.parametrize("annotation", [list[Rower], list[Person], list[Rower | None], Page])
+def test_tables_keep_their_types_inside_a_result(club: Leader, annotation: Any) -> None:
+    stored, results = club.submit(Club.join, Rower(born=BORN), Boat()), Results(annotation, "rowers")
+    with Session(engine(club.machine)) as session:
+        rowers = session.exec(select(Rower)).all()
+        assert rowers[0].boat.crew == rowers
+    result = Page(rowers=rowers) if annotation is Page else rowers
+    for received in (results.copy(result), results.decode(results.encode_for(1, result))):
+        [rower] = getattr(received, "rowers", received)
+        assert rower.model_dump() == stored.model_dump()
+
+
+def test_an_expired_result_undoes_its_command(club: Leader) -> None:
+    with pytest.raises(UsageError, match=r"session\.refresh.*was undone"):
+        club.submit(Club.join, Rower(born=BORN), Boat(), False)
+    assert club.rows() == {}
+
+
+def test_an_argument_loses_no_relationship_in_silence(club: Leader) -> None:
+    with pytest.raises(UsageError, match="crew, the relationship would be lost"):
+        club.submit(Club.join, Rower(born=BORN), Boat(crew=[Rower(born=BORN)]))
+
+
+def test_an_unvalidated_date_from_a_web_request_arrives_as_a_date(club: Leader) -> None:
+    assert club.submit(Club.join, Rower(born="2000-01-02"), Boat()).born == BORN
+    with pytest.raises(UsageError, match="valid date"):
+        club.submit(Club.join, Rower(born="soon"), Boat())
