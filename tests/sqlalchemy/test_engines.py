@@ -110,7 +110,7 @@ def autocommit(bind: sa.Engine) -> Any:
 
 def reflect(bind: sa.Engine) -> Any:
     (metadata := sa.MetaData()).reflect(bind)
-    return [[str(each), len(each.c), len(each.constraints)] for each in metadata.sorted_tables]
+    return [[each.name.encode(), len(each.c), len(each.constraints)] for each in metadata.sorted_tables]
 
 
 @pytest.mark.parametrize("work", [relate, undo_parts, overlap, autocommit, reflect])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import runpy
+from datetime import date
 from pathlib import Path
 
 from alembic import command
@@ -14,7 +15,7 @@ from tests.sqlite.test_statement_log import assert_replays
 from tests.test_docs import ROOT, blocks
 
 PAGE = ROOT / "docs/guide/library/sqlalchemy.md"
-BLOG, MIGRATED = blocks(PAGE, "python")
+BLOG, MIGRATED, SEASON = blocks(PAGE, "python")
 FIRST = """
 revision, down_revision = "1a6f", None
 def upgrade():
@@ -38,9 +39,9 @@ def upgrade():
 """
 
 
-def leader_of(code: str, directory: Path, name: str = "Blog") -> Leader:
+def leader_of(code: str, directory: Path) -> Leader:
     (path := directory / "program.py").write_text(code)
-    leader = Leader(runpy.run_path(str(path))[name]())
+    leader = Leader(runpy.run_path(str(path))["Blog"]())
     assert leader.apply(encode_switch(2)) == [2]
     return leader
 
@@ -51,6 +52,14 @@ def test_the_blog_stores_posts(tmp_path: Path) -> None:
     assert leader.machine.titles() == ["a", "b"]
     assert not leader.adapter.backend.surprises
     assert_replays(leader)
+
+
+def test_the_season_returns_its_race(tmp_path: Path) -> None:
+    (path := tmp_path / "season.py").write_text(SEASON)
+    program, day = runpy.run_path(str(path)), date(2020, 1, 2)
+    (leader := Leader(program["Season"]())).apply(encode_switch(2))
+    race = leader.submit(program["Season"].add, program["Race"](day=day))
+    assert (race.id, race.day) == (1, day)
 
 
 def test_alembic_replaces_a_table_with_one_changed_line_in_its_template(tmp_path: Path) -> None:

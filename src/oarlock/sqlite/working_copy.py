@@ -232,7 +232,7 @@ class WorkingCopy:
     def transact(self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
         """Call a command. An exception undoes it, and no other command."""
         if self.is_writing:
-            return self._in_savepoint("nested", self.writer.call, (method, arguments))
+            return self._in_savepoint("nested", lambda: self.writer.call(method, arguments), ())
         writer = self.writer
         with self.writing:
             if writer.may_have_new_schema or not (self._is_batch and writer.raw.in_transaction):

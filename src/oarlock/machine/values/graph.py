@@ -136,7 +136,7 @@ def _attributes_of(cls: Any) -> Callable[[Any], dict[str, Any]]:
             return found
         return {name: each for name, each in found.items() if name not in ignored}
 
-    if is_table(cls):
+    if model and is_table(cls):
         return lambda value: without_state(attributes(value))
     return _native_state if native or generator else attributes
 
