@@ -231,3 +231,28 @@ async def test_an_existing_cluster_moves_by_upgrade_once_its_checksums_agree(
     await follower.submit(Till.sql, "update audit set note = random()")
     await until_started(replicas)
     assert await follower.query(Till.receipts) == await leader.query(Till.receipts)
+
+
+async def test_a_new_cluster_logs_its_schema_and_its_upgrades_before_any_call(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Seeded(Till, version=2):
+        schema = Till.schema + "insert into audit values (1, 'ann', 'bob', 0, hex(randomblob(8)))"
+
+        @oarlock.upgrade(to=2)
+        def seed(self) -> None:
+            self.pay()
+
+    async def await_announcements(features: Features, are_needed: Any) -> None:
+        """Let the leader find the version due before any member has logged the level."""
+        await until(lambda: features._rollout._common_version() == 2)
+        if features._runtime.raft.leading is not None:
+            await features._rollout._lead()
+            may_end.set()
+        await until(may_end.is_set)
+
+    monkeypatch.setattr(Features, "_await_announcements", await_announcements)
+    replicas = [await cluster.start(Seeded, name, "abc") for name in "abc"]
+    await until_started(replicas)
+    first, *others = await asyncio.gather(*(each.query(Till.receipts) for each in replicas))
+    assert (len(first), others) == (2, [first, first])

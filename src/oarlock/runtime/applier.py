@@ -224,6 +224,8 @@ class Applier:
         """Resume a halted member: restore its state from a snapshot, then apply the later entries."""
         if self.halted is None or self._stopped or self._task or self.raft.snapshots.installing:
             return
+        if self.executor is not None and self._pauses:
+            return  # A slow command still uses the database. The snapshot is fetched again.
         self._hold_waiting()
         held = self._held
         if isinstance(self.halted, StandsBy):  # It may never write a snapshot that would shorten its log.

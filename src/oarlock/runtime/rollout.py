@@ -188,6 +188,8 @@ class Rollout:
             if able := [each for each in sorted(able) if runtime.configuration.is_voter(each)]:
                 await runtime.transfer_leadership(able[0])
             return
+        if sequencer is not None and sequencer.executor.is_founding:
+            return
         version = self._common_version()
         if version <= self._machine.version or self.manual or self._has_build() or self._own().failed_upgrade:
             return

@@ -48,7 +48,6 @@ class Draft:
         except BaseException:
             copy.writing.release()
             raise
-        writer.raw.set_progress_handler(self._should_stop, _STEPS)
         return self
 
     def run(self, method: Callable[[], bytes]) -> Effects:
@@ -59,7 +58,9 @@ class Draft:
         self.is_finished = True
         try:
             writer.run("savepoint command")
-            result = self._copy.run_command(method, ())
+            result = writer.interruptibly(
+                lambda: self._copy.run_command(method, ()), self._should_stop, _STEPS
+            )
             if self._deferred is not None:
                 self._deferred.check()
             effects = recording.finish(result)
@@ -86,7 +87,6 @@ class Draft:
     def __exit__(self, *_: object) -> None:
         writer = self._writer
         try:
-            writer.raw.set_progress_handler(None, 0)
             if _is_caused_by_command(writer.failure):
                 writer.failure = None
             if writer.raw.in_transaction:

@@ -365,7 +365,8 @@ class Sessions:
             session.used = self.now
             if call.lowest > session.lowest:
                 self.size -= session.forget_below(call.lowest)
-            self.leave(call.session, call.serial, outcome)
+            if call.serial not in session.outcomes:
+                self._remember(session, call.serial, outcome)
 
     def disposable(self, now: int) -> Sessions:
         """Return the sessions as of a later time, for `enter`, `leave` and `close`. These stay unchanged."""

@@ -11,7 +11,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, UsageError, WrongVersion
 from oarlock.machine.backends.base import Draft, StatementLog
-from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, LOCKS
+from oarlock.machine.built_in.extensions import BEGIN_EPOCH, BUILT_IN, ENABLE, LOCKS
 from oarlock.machine.built_in.sessions import CLOSE, FAILED, KEEP_ALIVE, VALUE, Outcome, Sessions
 from oarlock.machine.built_in.tenure import BEGIN_TENURE, runs_application
 from oarlock.machine.clock import CommandClock
@@ -91,6 +91,11 @@ class Executor:
         """Whether the cluster logs statements, as of the applied index."""
         return self._adapter.logs_statements
 
+    @property
+    def is_founding(self) -> bool:
+        """Whether a new cluster has yet to log its feature level, which decides who runs its upgrades."""
+        return not self._adapter.extensions.level
+
     def needs_state(self, command: bytes) -> bool:
         """Whether a command has to go through `execute`."""
         name = _call_in(command).name
@@ -119,7 +124,7 @@ class Executor:
         adapter.causes.forget()
         if first.name == SWITCH and self._is_runnable(first):
             return self._alone(Subject.UPGRADES, commands[0], time, partial(self._switch, number_in(first)))
-        if first.name == ENABLE and not adapter.extensions.level and number_in(first) >= Since.STATEMENTS:
+        if first.name == ENABLE and self.is_founding and number_in(first) >= Since.STATEMENTS:
             return self._alone(Subject.SCHEMA, commands[0], time, self._log.record_schema)
         if first.name in _CHANGE_THE_RULES:
             return Batch([commands[0]])
@@ -156,8 +161,7 @@ class Executor:
                 if call.session:
                     sessions.leave(call.session, call.serial, outcome)
             else:
-                if call.name == CLOSE:
-                    sessions.close(call.session)
+                _note_built_in(sessions, call)
                 batch.commands.append(data)
             size += len(batch.commands[-1])
             if draft.is_finished or batch.fragments or size >= _BATCH_BYTES or now >= deadline:
@@ -241,6 +245,14 @@ def _is_first_attempt(sessions: Sessions, call: Call) -> bool:
         return not call.session or sessions.enter(call.session, call.serial, call.lowest) is None
     except (RequestError, UsageError):
         return False
+
+
+def _note_built_in(sessions: Sessions, call: Call) -> None:
+    """Do to a session what a command of Oarlock's own will do, as far as later calls depend on it."""
+    if call.name == CLOSE:
+        sessions.close(call.session)
+    elif call.session and call.name.startswith(BUILT_IN) and _is_first_attempt(sessions, call):
+        sessions.leave(call.session, call.serial, Outcome(VALUE, b""))
 
 
 def _encode_result(spec: MethodSignature, call: Call, result: Any) -> bytes:
