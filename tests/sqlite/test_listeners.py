@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
 import oarlock
 from tests.polling import PATIENCE, until, until_started
 from tests.sqlite.cluster import Cluster
-from tests.sqlite.members import Bank, IndexedBank
+from tests.sqlite.members import Bank, Follower, IndexedBank, Leader
 
 pytestmark = pytest.mark.slow
 
@@ -50,6 +50,38 @@ async def test_listeners_get_what_the_leaders_class_has_done(cluster: Cluster) -
     assert ((await next_of(changes)).commands, await watching) == ({"give"}, 1)
     event = await next_of(commands)
     assert (event.arguments["cents"], event.result) == (5, 5)
+
+
+def splitter(fields: str, default: int) -> Any:
+    shares = NamedTuple("Shares", [(name, int) for name in fields.split()])
+
+    def split(self: Any, cents: int = default) -> Any:
+        return shares(fee=1, rest=cents - 1)
+
+    split.__annotations__["return"] = shares
+    return type("Splitter", (Bank,), {"split": oarlock.command(split)})
+
+
+@pytest.mark.parametrize(
+    ("cls", "gaps"),
+    [
+        (splitter("fee rest", 5), [False, False]),
+        (splitter("fee rest", 6), [True, False]),
+        (splitter("rest fee", 5), [True, True]),
+        (Bank, [True, True]),
+    ],
+)
+def test_a_command_that_the_class_would_misread_is_a_gap(cls: Any, gaps: list[bool]) -> None:
+    leader, follower = Leader((theirs := splitter("fee rest", 5))()), Follower(cls())
+    recent = follower.adapter.record_commands()
+    leader.submit(theirs.split)
+    leader.submit(theirs.split, 9)
+    follower.follow(leader)
+    assert [bool(each.failure) for each in recent.after(0)] == gaps
+
+
+async def test_a_watch_outlasts_a_repair(cluster: Cluster) -> None:
+    assert (await event_after_repair(cluster, lambda member: member.watch(Bank.balances), 1))["ann"] == 998
 
 
 async def test_listeners_outlast_a_switch_to_another_build(cluster: Cluster) -> None:

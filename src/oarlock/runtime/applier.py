@@ -38,6 +38,7 @@ from oarlock.errors import (
 )
 from oarlock.host.garbage import note_processed
 from oarlock.machine import Command, Machine, TakesLong
+from oarlock.machine.executed.entries import Diverged
 from oarlock.machine.executed.executor import Executor
 from oarlock.raft import EntryKind, Raft, Ready
 from oarlock.raft.messages import InstallSnapshot
@@ -197,7 +198,8 @@ class Applier:
     def refusal(self, sent: bool = False) -> RequestError:
         """Return the exception for a request to a halted member: `Stopped` if its code must be upgraded."""
         why = f"this member applies nothing: {self.halted}"
-        if isinstance(self.halted, IncompatibleCode):
+        # A repair ends a divergence, so watches have to outlast it.
+        if isinstance(self.halted, IncompatibleCode) and not isinstance(self.halted, Diverged):
             return Stopped(why, outcome_unknown=sent)
         error = OutcomeUnknown(why) if sent else Busy(why)
         return with_code(error, "other_build") if isinstance(self.halted, StandsBy) else error

@@ -69,7 +69,11 @@ def _apply_command(
     if adapter.on_change is not None:
         adapter.on_change(_ANY_COMMAND, ())
     if adapter.recent is not None:
-        adapter.recent.add(adapter.record_of(command.index, bytes(entry.call), result))
+        record = adapter.record_of(command.index, bytes(entry.call), result)
+        if adapter.executor is None or adapter.executor.signatures.of(call) != entry.signature:
+            why = f"this member's class lacks {name}, or declares it differently than the leader's"
+            record = record.of_failure(record.index, record.call, why)
+        adapter.recent.add(record)
     if command.request is None or type(command.request) is Call:
         return result
     return adapter.commands.find(call.name).spec.results.decode(result)

@@ -66,6 +66,8 @@ class Executed(msgspec.Struct, array_like=True, frozen=True, gc=False):
     fragment_bytes: int
     """The size of the fragments that precede the body."""
     failed: Failed | None
+    signature: int = 0
+    """Identifies the types of the leader's command: see `oarlock.machine.executed.signatures`."""
 
 
 class Effects(NamedTuple):

@@ -25,6 +25,7 @@ from oarlock.machine.executed.entries import (
     encode_executed,
     encode_fragments,
 )
+from oarlock.machine.executed.signatures import Signatures
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
 from oarlock.machine.versions import SWITCH, current_version
@@ -73,6 +74,7 @@ class Executor:
 
     def __init__(self, adapter: MachineAdapter, log: StatementLog) -> None:
         self._adapter, self._log = adapter, log
+        self.signatures = Signatures(adapter.commands)
         self.clock: Callable[[], float] = lambda: 0.0
         self.is_fit: Callable[[], bool] = lambda: True
         self.on_failed_upgrade: Callable[[IncompatibleCode], None] = lambda error: None
@@ -157,7 +159,7 @@ class Executor:
             if self._is_runnable(call) and _is_first_attempt(sessions, call):
                 effects, outcome = self._as_command(time, self._run, draft, call)
                 began, now = now, self.clock()
-                _add(batch, Subject.COMMAND, data, time, effects, now - began)
+                _add(batch, Subject.COMMAND, data, time, effects, now - began, self.signatures.of(call))
                 if call.session:
                     sessions.leave(call.session, call.serial, outcome)
             else:
@@ -266,7 +268,13 @@ def _encode_result(spec: MethodSignature, call: Call, result: Any) -> bytes:
 
 
 def _add(
-    batch: Batch, subject: Subject, call: bytes, time: int, outcome: Effects | Failed, seconds: float
+    batch: Batch,
+    subject: Subject,
+    call: bytes,
+    time: int,
+    outcome: Effects | Failed,
+    seconds: float,
+    signature: int = 0,
 ) -> None:
     effects, failed = (Effects(b""), outcome) if isinstance(outcome, Failed) else (outcome, None)
     is_slow = subject is not Subject.COMMAND or seconds >= LONG_SECONDS
@@ -279,6 +287,7 @@ def _add(
         body=effects.body,
         fragment_bytes=effects.fragment_bytes,
         failed=failed,
+        signature=signature,
     )
     batch.commands.append(encode_executed(entry))
     if effects.fragment_bytes:
