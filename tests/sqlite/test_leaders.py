@@ -6,7 +6,8 @@ import asyncio
 import threading
 import uuid
 from collections.abc import Iterator
-from typing import Any
+from dataclasses import make_dataclass
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -256,3 +257,28 @@ async def test_a_new_cluster_logs_its_schema_and_its_upgrades_before_any_call(
     await until_started(replicas)
     first, *others = await asyncio.gather(*(each.query(Till.receipts) for each in replicas))
     assert (len(first), others) == (2, [first, first])
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "is_readable"),
+    [(NamedTuple, "rest fee", False), (make_dataclass, "fee rest tax", False), (make_dataclass, "fee", True)],
+)
+async def test_a_result_that_the_callers_class_cannot_read_undoes_the_command(
+    cluster: Cluster, kind: Any, fields: str, is_readable: bool
+) -> None:
+    def splitter(names: str) -> Any:
+        def split(self: Any) -> Any:
+            self.pay()
+            return shares(fee=1, rest=9)
+
+        shares = split.__annotations__["return"] = kind("Shares", [(each, int) for each in names.split()])
+        return type("Splitter", (Till,), {"split": oarlock.command(split)})
+
+    old, new = splitter("fee rest"), splitter(fields)
+    leader, follower = await cluster.start(old, "a", "ab", priority=9), await cluster.start(new, "b", "ab")
+    await until_started([leader, follower])
+    await until(lambda: leader.is_leader)
+    assert (await leader.submit(old.split)).rest == 9
+    [outcome] = await asyncio.gather(follower.submit(new.split), return_exceptions=True)
+    assert outcome.fee == 1 if is_readable else isinstance(outcome, oarlock.WrongVersion)
+    assert await follower.query(Bank.last_id) == 1 + is_readable

@@ -185,7 +185,8 @@ class Sequencer:
         if not executor.is_fit():
             calls = [*takewhile(lambda each: not executor.needs_code(each), calls)]
         executor.should_stop = False
-        self._thread.start(partial(executor.execute, calls, self._raft.next_timestamp(now)))
+        senders = [sender for _, sender in islice(self._held, len(calls))]
+        self._thread.start(partial(executor.execute, calls, self._raft.next_timestamp(now), senders))
         if self._wait(SLICE_SECONDS):
             self._starved_seconds = 0.0
             return self._take_batch()

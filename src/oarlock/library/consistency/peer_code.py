@@ -24,6 +24,7 @@ from oarlock.machine.evolution.compatibility import (
 from oarlock.machine.evolution.state_names import with_names_of
 from oarlock.machine.values.calls import Call
 from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.values.results import split_result
 from oarlock.raft import NodeId
 from oarlock.runtime.divergence import agreed_value
 from oarlock.runtime.leader_changes import member_name
@@ -95,6 +96,8 @@ class PeerCode:
         self.known = self.uniform = False
         self._configuration = runtime.configuration
         """The configuration as of the latest `_update`."""
+        if machine.executor is not None:
+            machine.executor.misreading = self._misreading
         table.on_tick.append(self._tick)
         runtime.startup.require(Step.CLASSES, self._knows_all)
         self._update()
@@ -256,6 +259,20 @@ class PeerCode:
                 or checksum(each.value) in defaults.get(each.field, ())
             ):
                 return each.text
+        return ""
+
+    def _misreading(self, member: NodeId, name: str, result: bytes) -> str:
+        """Return why a member's caller could not use the result of this leader, or "". Thread-safe."""
+        own = self._machine.schema
+        theirs, ours = self._schemas.get(member, own).results.get(name), own.results.get(name)
+        if theirs is ours or not (theirs and ours) or theirs == ours:
+            return ""
+        for each in mismatches(split_result(result)[0], theirs, ours):
+            if each.problem is not Problem.DROPPED:
+                return (
+                    f"this call of {name} was undone, because the caller's member cannot read the result of "
+                    f"the leader's code: {each.text}. Complete the deployment, or roll it back"
+                )
         return ""
 
     def state_sources(self, obstacle: rules.Obstacle) -> list[NodeId]:

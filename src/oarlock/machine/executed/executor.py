@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -57,7 +58,7 @@ class Batch(msgspec.Struct):
 
 
 class _UnusableResult(Exception):
-    """Undoes a command whose result its caller could not get."""
+    """Undoes a command whose result its caller could not get. Its argument is the outcome to log."""
 
 
 class Executor:
@@ -67,6 +68,7 @@ class Executor:
         clock: Returns seconds, to measure commands.
         is_fit: Returns whether this member's code may run the cluster's commands.
         on_failed_upgrade: Gets an error whose cause is the application's exception.
+        misreading: Returns why the class of a member could not read a command's result, or "".
         should_stop: Is set from another thread once the running batch is no longer wanted.
         running: The name of the latest command that has begun.
         logged_seconds: How long the leaders have taken for the commands that this member has applied.
@@ -78,6 +80,7 @@ class Executor:
         self.clock: Callable[[], float] = lambda: 0.0
         self.is_fit: Callable[[], bool] = lambda: True
         self.on_failed_upgrade: Callable[[IncompatibleCode], None] = lambda error: None
+        self.misreading: Callable[[int, str, bytes], str] = lambda member, name, result: ""
         self.should_stop = False
         self.running = self._failure = ""
         self._failed_on, self._retry_at = 0, -math.inf
@@ -116,10 +119,13 @@ class Executor:
         is_valid = runs_application(call.name) and not self._adapter.extensions.tenure.voids(call.tenure)
         return is_valid and self.is_active
 
-    def execute(self, commands: Sequence[bytes], time: int) -> Batch:
+    def execute(self, commands: Sequence[bytes], time: int, senders: Sequence[int] = ()) -> Batch:
         """Run the first command, and as many more as suit one batch. Raises `DiskFailure`.
 
         A command that is not run, such as a retry or one of a lock, is logged as it is.
+
+        Args:
+            senders: The member that has the caller of each command, if there is a cluster.
         """
         adapter, first = self._adapter, _call_in(commands[0])
         time = max(time, adapter.sessions.now)
@@ -131,7 +137,7 @@ class Executor:
         if first.name in _CHANGE_THE_RULES:
             return Batch([commands[0]])
         with self._log.draft(lambda: self.should_stop) as draft:
-            return self._run_batch(draft, commands, time)
+            return self._run_batch(draft, zip_longest(commands, senders), time)
 
     def _alone(self, subject: Subject, data: bytes, time: int, run: Callable[[], Effects | Failed]) -> Batch:
         began, batch = self.clock(), Batch([])
@@ -148,16 +154,16 @@ class Executor:
 
     # ---- Commands
 
-    def _run_batch(self, draft: Draft, commands: Sequence[bytes], time: int) -> Batch:
+    def _run_batch(self, draft: Draft, commands: Iterable[tuple[bytes, int | None]], time: int) -> Batch:
         batch, size, sessions = Batch([]), 0, self._adapter.sessions.disposable(time)
         now = self.clock()
         deadline = now + _BATCH_SECONDS
-        for data in commands:
+        for data, sender in commands:
             call = _call_in(data)
             if call.name in _CHANGE_THE_RULES:
                 break
             if self._is_runnable(call) and _is_first_attempt(sessions, call):
-                effects, outcome = self._as_command(time, self._run, draft, call)
+                effects, outcome = self._as_command(time, self._run, draft, call, sender)
                 began, now = now, self.clock()
                 _add(batch, Subject.COMMAND, data, time, effects, now - began, self.signatures.of(call))
                 if call.session:
@@ -170,7 +176,7 @@ class Executor:
                 break
         return batch
 
-    def _run(self, draft: Draft, call: Call) -> tuple[Effects | Failed, Outcome]:
+    def _run(self, draft: Draft, call: Call, sender: int | None) -> tuple[Effects | Failed, Outcome]:
         adapter, failure, result = self._adapter, Outcome(FAILED, b""), b""
         try:
             if adapter.commands.declared.retired:
@@ -186,12 +192,14 @@ class Executor:
         def run() -> bytes:
             nonlocal result
             result = _encode_result(spec, call, method(*arguments))
+            if sender and (problem := self.misreading(sender, call.name, result)):
+                raise _UnusableResult(Failed(Fault.WRONG_VERSION, problem))
             return result
 
         try:
             return draft.run(run), Outcome(VALUE, result)
         except _UnusableResult as error:
-            return Failed(Fault.WRONG_RESULT, f"{text_of(error)}. The command was undone"), failure
+            return error.args[0], failure
         except BaseException as error:  # Even `sys.exit` only fails this call.
             return adapter.causes.describe(error), failure
 
@@ -263,7 +271,9 @@ def _encode_result(spec: MethodSignature, call: Call, result: Any) -> bytes:
         if type(result) not in spec.immutable_results:
             spec.results.decode(encoded)
     except UsageError as error:
-        raise _UnusableResult(str(error)) from None
+        raise _UnusableResult(
+            Failed(Fault.WRONG_RESULT, f"{text_of(error)}. The command was undone")
+        ) from None
     return encoded
 
 
