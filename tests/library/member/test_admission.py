@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AsyncExitStack
 from itertools import count
 from random import Random
 from typing import Any
 
+import msgspec
 import pytest
 
 import oarlock
 from oarlock.library import exactly_once
 from oarlock.library.member import admission
+from oarlock.library.remote.messages import Cancel, GetSchema, Result, Submit, frame
+from oarlock.machine import encode_in_session, encode_open
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.builds.workload import BuildsWorkload, Till
@@ -19,6 +23,7 @@ from tests.library import test_replica
 from tests.library.member.builds import test_deployment
 from tests.library.member.builds.test_deployment import NewShop, Shop, Shops
 from tests.library.member.test_first_version import First, first_versions
+from tests.library.remote.raw import RawClient
 from tests.library.test_replica import Team
 from tests.polling import PATIENCE, until
 from tests.sim.planting import quiet
@@ -77,7 +82,10 @@ def test_a_callers_commands_keep_their_order_across_switches_failovers_and_refus
 
 
 @pytest.mark.slow
-async def test_a_clients_commands_keep_their_order_while_its_member_is_replaced(shops: Shops) -> None:
+async def test_a_clients_commands_keep_their_order_while_its_member_is_replaced(
+    shops: Shops, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("oarlock.library.member.builds.router._DRAIN_SECONDS", PATIENCE / 4)
     await shops.start("abc", Shop)
     random, calls = Random(1), list[Any]()
     async with oarlock.connect(Shop, [shops.serve["a"]], request_timeout=PATIENCE) as client:
@@ -108,6 +116,28 @@ async def test_a_clients_command_keeps_its_place_beyond_an_attempt_unless_it_is_
             await until(lambda: frontend.admission.waiting == 2)
         await asyncio.gather(*calls)
         assert [item for item, _ in await client.query(Shop.sold)] == [0, 2, 3]
+
+
+@pytest.mark.slow
+async def test_a_forwarded_command_ends_with_its_request_and_keeps_its_place_if_its_link_breaks(
+    shops: Shops,
+) -> None:
+    canary = await shops.with_canary()
+    router = canary._access.frontend.reads.router
+    servers = [shops[name]._access.frontend for name in "bc"]
+    async with AsyncExitStack() as stack:
+        client = await RawClient.open(shops.serve["a"], stack)
+        [opened] = await client.ask(Submit(encode_open(600_000), PATIENCE))
+        session = msgspec.msgpack.decode(opened.value)
+        calls = (encode_in_session(msgspec.msgpack.encode(("sell", [n])), session, n, 1) for n in (1, 2))
+        cancelled, kept = (Submit(each, PATIENCE) for each in calls)
+        async with servers[0].holding(), servers[1].holding():
+            client._writer.write(frame(100, cancelled) + frame(100, Cancel()))
+            [number] = client.send(kept)
+            await client.ask(GetSchema(PATIENCE))
+            await until(lambda: router._pending == 1 and router._link.is_connected and router._link._commands)
+            router._link.channel.abort()
+        assert isinstance(await client.receive(number), Result)
 
 
 class Extended(First, version=2):

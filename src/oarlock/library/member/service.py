@@ -313,7 +313,7 @@ class Connection(asyncio.Protocol):
             self._closed = True
             self._backlog.clear()
             self._unsent = None
-            for pending in list(self._pending.values()):
+            for pending in [*reversed(self._pending.values())]:  # No command may outlast an earlier one.
                 self._cancel(pending)
             self._service.closed(self)
 
@@ -371,6 +371,8 @@ class Connection(asyncio.Protocol):
     def _cancel(self, pending: _Pending) -> None:
         if pending.task is None:
             self._release(pending)
+        elif pending.is_command:  # A task that has not begun would leave a forwarded command on its way.
+            self._loop.call_soon(pending.task.cancel)
         else:
             pending.task.cancel()
 

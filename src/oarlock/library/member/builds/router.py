@@ -11,10 +11,20 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.errors import Busy, OutcomeUnknown, RequestTimeout, Stopped, UsageError, WrongVersion, with_code
+from oarlock.errors import (
+    Busy,
+    OutcomeUnknown,
+    RequestTimeout,
+    SessionExpired,
+    Stopped,
+    UsageError,
+    WrongVersion,
+    with_code,
+)
 from oarlock.library.changes import StateChange
 from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_gate import describe
+from oarlock.library.exactly_once import Attempts
 from oarlock.library.member.builds.peer_link import PeerLink
 from oarlock.library.member.builds.roster import Roster
 from oarlock.library.member.builds.tunnel import Tunnels
@@ -227,6 +237,7 @@ class Router:
 
     async def _forward(self, ticket: Ticket) -> Any:
         call, data, deadline, decode = ticket.call, ticket.data, ticket.deadline, ticket.decode or bytes
+        attempts = Attempts(ticket.timeout, deadline)
         try:
             with self._using_link() as link:
                 if not call.session and call.name not in MANAGEMENT:
@@ -234,8 +245,12 @@ class Router:
                 while call.name in MANAGEMENT:
                     with suppress(OutcomeUnknown):  # A repetition does no harm: an unused session expires.
                         return decode(await link.send(data, max(deadline - self._clock(), 0.0)))
-                left = max(deadline - self._clock(), 0.0)
-                return decode(await link.send(data, min(left, ticket.attempt), left))
+                # The member repeats it, because a retry by its client would arrive behind later commands.
+                return decode(await attempts.run(partial(link.send, data), link))
+        except SessionExpired as error:
+            if attempts.maybe_applied:  # Otherwise, its client would run it again in a new session.
+                raise OutcomeUnknown(f"the response is lost, and {error}") from None
+            raise
         except RequestTimeout as error:
             raise self.explained(error, ticket) from None
 
