@@ -94,7 +94,7 @@ PROCEDURES: tuple[Procedure, ...] = get_args(Procedure)
 _RECIPES = {6: "recipes", 14: "named"}
 """The workloads with remote clients, by seed modulo 16. A fixed rule leaves the other seeds' plans alone."""
 _WITHOUT_RECIPES = ("kv", "etcd", "sessions")
-DRAWN_WORKLOADS = (*_WITHOUT_RECIPES, *_RECIPES.values(), FLEET, "builds")
+DRAWN_WORKLOADS = (*_WITHOUT_RECIPES, *_RECIPES.values(), FLEET, "builds", "statements")
 """The workloads that some seeds select."""
 
 DivergenceKind = Literal["extra_lock", "lost_locks", "extra_key", "wrong_count"]
@@ -260,6 +260,8 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
         return _draw_fleet(seed)
     if workload == "builds" or (workload is None and seed % 16 == 5):
         return _draw_builds(seed)
+    if workload == "statements" or (workload is None and seed % 32 == 28):
+        return _draw_statements(seed)
     plan = _draw_plan(seed, workload or _RECIPES.get(seed % 16))
     if workload is None and plan.parameters.workload not in ("kv", "etcd"):
         plan = _with_archive(plan, random.Random(f"{seed}/plan/archive"))
@@ -315,6 +317,28 @@ def _with_newcomers(plan: Plan, rng: random.Random) -> Plan:
         )
         faults = tuple(msgspec.structs.replace(fault, at=fault.at + CLAIM_SECONDS) for fault in faults)
     return msgspec.structs.replace(plan, parameters=parameters, faults=faults, accident=accident)
+
+
+def _draw_statements(seed: int) -> Plan:
+    """Draw a small and short run, in which leaders still run commands after they have been deposed."""
+    plan, rng = _draw_plan(seed, "statements"), random.Random(f"{seed}/plan/statements")
+    seconds, timeout = 3.0, rng.choice((0.2, 0.4))
+    parameters = msgspec.structs.replace(
+        plan.parameters,
+        members=min(plan.parameters.members, 5 if rng.random() < 0.1 else 3),
+        clients=3,
+        think_seconds=0.1,
+        request_timeout=rng.choice((0.3, 1.0)),
+        safety_seconds=seconds,
+        election_timeout=timeout,
+        heartbeat_interval=timeout / 4,
+    )
+    faults = [fault for fault in plan.faults if fault.at < seconds]
+    for _ in range(rng.randint(1, 2)):
+        kind: FaultKind = "partition" if rng.random() < 0.7 else "pause"
+        faults.append(Fault(rng.uniform(0.2, 0.9) * seconds, kind, (LEADER,), 3 * timeout, 0.0))
+    faults.sort(key=lambda fault: fault.at)
+    return msgspec.structs.replace(plan, parameters=parameters, faults=tuple(faults))
 
 
 def _draw_builds(seed: int) -> Plan:

@@ -19,6 +19,7 @@ that tolerate pauses are paused once more, which must not cause an election eith
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, cast, get_args
 
@@ -88,6 +89,12 @@ def _builds() -> Workload:
     return BuildsWorkload()
 
 
+def _statements() -> Workload:
+    from oarlock.sim.workloads.statements.workload import StatementsWorkload
+
+    return StatementsWorkload()
+
+
 WORKLOADS: dict[str, Callable[[], Workload]] = {
     "kv": _kv,
     "etcd": _etcd,
@@ -95,6 +102,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     FLEET: SessionsWorkload,
     "recipes": _recipes,
     "builds": _builds,
+    "statements": _statements,
     "safeguards": _safeguards,
     "named": lambda: _recipes(named=True),
 }
@@ -129,6 +137,8 @@ class Report(msgspec.Struct, frozen=True):
     """How many foundings, moves, evictions and passed votes a fleet has had."""
     builds: dict[str, int] = {}
     """How many upgrades have succeeded and failed, states were refused, and deployments have stalled."""
+    statements: dict[str, int] = {}
+    """How many reruns, fragments, upgrades and the like the workload `statements` has had."""
 
     @property
     def passed(self) -> bool:
@@ -191,13 +201,14 @@ class Simulation:
         for fault in self.plan.faults:
             if workload != FLEET and fault.kind in get_args(Operation):
                 raise UsageError(f"only the workload `{FLEET}` can have the fault {fault.kind}")
-        with ScratchDirectory() as directory:
+        self.world = World(self.plan.seed, self.log)
+        environment = getattr(self._workload, "environment", lambda world, directory: nullcontext())
+        with ScratchDirectory() as directory, environment(self.world, Path(directory)):
             return self._run(Path(directory))
 
     def _run(self, directory: Path) -> Report:
-        plan, parameters = self.plan, self.plan.parameters
+        plan, parameters, world = self.plan, self.plan.parameters, self.world
         self.log.hidden = str(directory)
-        self.world = world = World(plan.seed, self.log)
         world.note(NOBODY, "plan", msgspec.json.encode(plan).decode())
         network = Network(world, parameters.link, world.stream("network"))
         self.checkers = Checkers(self.log, self._fail)
@@ -461,6 +472,7 @@ class Simulation:
             repairs=tuple(self._repairs),
             fleet=self._fleet_counts(),
             builds=dict(getattr(self._workload, "build_counts", {})),
+            statements=dict(getattr(self._workload, "statement_counts", {})),
         )
 
     def _fleet_counts(self) -> dict[str, int]:

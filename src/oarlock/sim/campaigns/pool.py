@@ -190,6 +190,8 @@ class CampaignStats(msgspec.Struct):
     """The sums of `Report.fleet`."""
     builds: dict[str, int] = {}
     """The sums of `Report.builds`."""
+    statements: dict[str, int] = {}
+    """The sums of `Report.statements`."""
 
     @property
     def done(self) -> int:
@@ -207,10 +209,13 @@ class CampaignStats(msgspec.Struct):
             self.calls += outcome.report.calls
             for repaired in outcome.report.repairs:
                 self.repairs[repaired] = self.repairs.get(repaired, 0) + 1
-            for what, number in outcome.report.fleet.items():
-                self.fleet[what] = self.fleet.get(what, 0) + number
-            for what, number in outcome.report.builds.items():
-                self.builds[what] = self.builds.get(what, 0) + number
+            for sums, counts in (
+                (self.fleet, outcome.report.fleet),
+                (self.builds, outcome.report.builds),
+                (self.statements, outcome.report.statements),
+            ):
+                for what, number in counts.items():
+                    sums[what] = sums.get(what, 0) + number
             if outcome.report.phase == "accident":
                 plan = outcome.plan
                 for kind in [plan.accident] if plan.accident else dict.fromkeys(plan.procedures):

@@ -20,6 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.machine import Capture, CaptureFailed, Command, InThread, Machine, MachineAdapter, TakesLong
+from oarlock.machine.executed.entries import EXECUTED_PREFIX, FRAGMENT_PREFIX, decode_executed
 from oarlock.machine.values.calls import Call
 
 if TYPE_CHECKING:
@@ -52,6 +53,10 @@ class AdapterWrapper:
     adapter: MachineAdapter
     is_comparable: bool
     """False while the workload has made this machine differ from the others on purpose."""
+
+    def digest(self) -> bytes | None:
+        """See `digest_of`."""
+        return _digest_of_objects(self.adapter)
 
 
 class MachineChecker:
@@ -250,8 +255,13 @@ def digest_of(machine: Machine) -> bytes | None:
         accounts = store.accounts
         others = (accounts.state(), accounts.users(), accounts.roles(), store.alarms, store.leases.all())
         return repr((store.hash(), store.compact_revision, *others)).encode()
-    adapter = _adapter_of(machine)
-    if adapter is None or not adapter.can_snapshot or not _is_comparable(machine):
+    if isinstance(machine, AdapterWrapper):
+        return machine.digest() if machine.is_comparable else None
+    return _digest_of_objects(machine) if isinstance(machine, MachineAdapter) else None
+
+
+def _digest_of_objects(adapter: MachineAdapter) -> bytes | None:
+    if not adapter.can_snapshot:
         return None
     try:
         _, now, sessions, *rest = msgspec.msgpack.decode(b"".join(adapter.capture().chunks()))
@@ -279,6 +289,10 @@ def unequal(members: Iterable[SimMember]) -> str | None:
 
 def describe(data: bytes) -> str:
     """Describe a command as a call, for example ``transfer('a', 'b', 5)``."""
+    if data.startswith(FRAGMENT_PREFIX):
+        return "a fragment"
+    if data.startswith(EXECUTED_PREFIX):
+        data = bytes(decode_executed(data).call)
     try:
         call = msgspec.msgpack.decode(data, type=Call)
         arguments = ", ".join(repr(msgspec.msgpack.decode(argument)) for argument in call.arguments)

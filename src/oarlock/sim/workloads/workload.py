@@ -65,7 +65,8 @@ class Workload(Protocol):
     """Defines a simulated cluster's state machine and clients, and checks the clients' responses.
 
     A workload may also have a method `filler(size)`, which returns a command of about that many bytes that
-    has no effect. Without one, its runs have no large commands.
+    has no effect. Without one, its runs have no large commands. Its method `environment(world, directory)`,
+    if it has one, returns a context manager that encloses the run.
     """
 
     def make_machine(self, directory: Path) -> Machine:

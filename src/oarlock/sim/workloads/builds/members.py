@@ -6,13 +6,14 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.library.access import QueryCall
 from oarlock.library.consistency.logged_calls import call_in
-from oarlock.machine import Command, InThread, Machine, MachineAdapter, StateMachine, encode_call
+from oarlock.machine import Command, InThread, Machine, MachineAdapter, StateMachine, TakesLong, encode_call
 from oarlock.machine.built_in.tenure import Build, runs_application
 from oarlock.machine.declare import kind_of
 from oarlock.machine.values.calls import decode_call
@@ -43,7 +44,8 @@ class BuildMember(LibraryMember):
     def __init__(self, machine: StateMachine, build: str, workload: BuildMembers) -> None:
         adapter = _ReportingAdapter(machine)
         adapter.on_failed_upgrade = workload.upgrade_failed
-        super().__init__(adapter, lambda _: None, is_comparable=False, build=build.partition("/")[0])
+        name = build.partition("/")[0] if workload.has_builds else ""
+        super().__init__(adapter, lambda _: None, is_comparable=False, build=name)
         self.adapter.backend.open(None, is_new=True)
         self.host = running_host()
         self.build = build
@@ -78,10 +80,30 @@ class BuildMember(LibraryMember):
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         try:
-            results = super().apply(commands, applied_index)
+            with self._reporting_halt():
+                results = super().apply(commands, applied_index)
+        except TakesLong as long:
+            raise TakesLong(partial(self._apply_long, long, commands)) from None
+        self._report(commands)
+        return results
+
+    async def _apply_long(
+        self, long: TakesLong, commands: Sequence[Command], in_thread: InThread
+    ) -> list[Any]:
+        with self._reporting_halt():
+            results = await long.beside(in_thread)
+        self._report(commands)
+        return results
+
+    @contextmanager
+    def _reporting_halt(self) -> Iterator[None]:
+        try:
+            yield
         except IncompatibleCode as error:
             self._workload.halted(self, error)
             raise
+
+    def _report(self, commands: Sequence[Command]) -> None:
         self._workload.applied(self)
         for command in commands:  # `ObservedMachine` passes one at a time.
             name = call.name if (call := call_in(command.data)) else ""
@@ -89,7 +111,6 @@ class BuildMember(LibraryMember):
             if found and runs_application(name) and self.adapter.last_run.get(found.name) == command.index:
                 self._workload.executed(self, command)
         self._check_log()
-        return results
 
     def _check_log(self) -> None:
         """If no member can write a snapshot, one that lags could otherwise never complete the quorum."""
@@ -124,6 +145,8 @@ class BuildMembers(ABC):
         self, builds: Mapping[str, Callable[[], StateMachine]], *, only_forward: bool = False
     ) -> None:
         self._builds = builds
+        self.has_builds = True
+        """If False, the members get the code of their builds, but no ``build=``."""
         self.processes: dict[str, BuildMember] = {}
         self.deployer = Deployer([*builds], self.processes, self.corrected, only_forward=only_forward)
         self.executed_by: dict[int, str] = {}
@@ -134,9 +157,12 @@ class BuildMembers(ABC):
 
     def make_machine(self, directory: Path) -> Machine:
         build = self.deployer.build_for(host := running_host())
-        self.processes[host] = BuildMember(self._builds[build](), build, self)
+        self.processes[host] = self.make_process(self._builds[build](), build)
         self.deployer.identities[self.processes[host].gate.own] = build
         return self.processes[host]
+
+    def make_process(self, machine: StateMachine, build: str) -> BuildMember:
+        return BuildMember(machine, build, self)
 
     def member_started(self, member: SimMember) -> None:
         if member.runtime is not None:
@@ -209,8 +235,7 @@ class BuildMembers(ABC):
     def refused(self, process: BuildMember, why: str) -> None:
         """Judge a member whose code cannot load a snapshot."""
 
-    @abstractmethod
-    def check(self, process: BuildMember, command: Command) -> None:
+    def check(self, process: BuildMember, command: Command) -> None:  # noqa: B027 (it is optional)
         """Check a member's state after it has executed a command."""
 
     @abstractmethod
