@@ -36,9 +36,9 @@ class SeededExecutor(Executor):
         super().__init__(adapter, log)
         self._environment = environment
 
-    def execute(self, commands: Sequence[bytes], time: int) -> Batch:
+    def execute(self, *arguments: Any, **options: Any) -> Batch:
         with self._environment.own_random_numbers():
-            return super().execute(commands, time)
+            return super().execute(*arguments, **options)
 
 
 def database_of(adapter: MachineAdapter) -> SqliteBackend | None:
