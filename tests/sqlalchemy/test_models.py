@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ from sqlalchemy.orm import Session, declarative_base
 import oarlock
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlalchemy import engine
+from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Leader
 
 
@@ -29,6 +31,11 @@ def shop(*more: Any, kind: Any = sa.Text, **options: Any) -> Any:
         def count(self) -> int:
             with Session(engine(self)) as session:
                 return len(session.scalars(sa.select(Item)).all())
+
+        @oarlock.query
+        def names(self) -> list[str]:
+            with Session(engine(self)) as session:
+                return [*session.scalars(sa.select(Item.name))]
 
     return Shop
 
@@ -73,3 +80,15 @@ def test_an_edit_with_its_upgrade_is_not_reported_before_or_after_the_switch() -
     assert not findings(leader)
     leader.apply(encode_switch(3))
     assert not findings(leader)
+
+
+@pytest.mark.slow
+async def test_a_member_that_restarts_with_an_edited_model_shows_it_in_its_status(tmp_path: Any) -> None:
+    async with AsyncExitStack() as stack:
+        cluster, old, new = Cluster(tmp_path, stack), shop(), shop(unique=True)
+        replica = await cluster.start(old)
+        assert await replica.submit(old.count) == 0
+        await replica.close()
+        replica = await cluster.start(new)
+        assert await replica.query(new.names) == []
+        assert "only the model has the unique index" in repr(replica.status())
