@@ -27,6 +27,7 @@ class Raffle(oarlock.SqliteMachine):
     def sell(self) -> str:
         code = f"{date.today()} {uuid.uuid4()} {random.random()}"
         self.db.execute("insert into tickets (code) values (? || random())", (code,))
+        self.db.execute("update tickets set code = hex(randomblob(4)) where id <= 3")
         return code
 
     @oarlock.command
@@ -75,7 +76,7 @@ class Careless(Raffle):
 
     @oarlock.command
     def list_all(self) -> None:
-        self.db.execute("insert into tickets (price) select id from tickets limit 2 returning price")
+        self.db.execute("insert into tickets (code) select id from tickets limit 2 returning code")
 
     @oarlock.command
     def count(self) -> int:

@@ -124,7 +124,7 @@ class WorkingCopy:
         return bool(self.holds or self.slow_queries)
 
     def reverse_unordered_rows(self) -> None:
-        self.writer.run("pragma reverse_unordered_selects = on")
+        self.writer.reverses_rows = True
 
     def close(self) -> None:
         self._stop_slow_queries()

@@ -32,6 +32,7 @@ class Writer(Connection):
 
     Attributes:
         recording: Takes the statements of the running command, on the leader.
+        reverses_rows: Whether logged statements get rows in the opposite order where SQL promises none.
         savepoints: Those of the innermost running command.
     """
 
@@ -39,6 +40,7 @@ class Writer(Connection):
         super().__init__(path, writes=True)
         self.chance = self._rules.chance
         self.recording: Recording | None = None
+        self.reverses_rows = False
         self.savepoints: Savepoints | None = None
         self.full_text = FullText(self.run)
 
@@ -120,6 +122,16 @@ class Writer(Connection):
 
     def replay(self, sql: str, logged: Logged) -> str:
         """Run a logged statement. Return how its outcome differs, or "". Raises `DiskFailure`."""
+        # Rows get their random values in the order of the scan, which an UPDATE cannot specify.
+        if not self.reverses_rows or any(type(each) is bytes for each in logged.drawn):
+            return self._replay(sql, logged)
+        self.run("pragma reverse_unordered_selects = on")
+        try:
+            return self._replay(sql, logged)
+        finally:
+            self.run("pragma reverse_unordered_selects = off")
+
+    def _replay(self, sql: str, logged: Logged) -> str:
         if logged.parameters is None:
             try:
                 self.run(sql)
