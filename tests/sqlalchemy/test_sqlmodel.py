@@ -1,6 +1,7 @@
 """The tables of SQLModel are good arguments and results."""
 
 import enum
+import random
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any
@@ -13,6 +14,7 @@ import oarlock
 from oarlock import UsageError
 from oarlock.machine.values.results import Results
 from oarlock.machine.versions import encode_switch
+from oarlock.sim.machine_tests.values import values_of
 from oarlock.sqlalchemy import engine
 from tests.sqlite.members import Leader
 from tests.sqlite.test_statement_log import assert_replays
@@ -105,3 +107,8 @@ def test_an_unvalidated_date_from_a_web_request_arrives_as_a_date(club: Leader) 
     assert club.submit(Club.join, Rower(born="2000-01-02"), Boat()).born == BORN
     with pytest.raises(UsageError, match="valid date"):
         club.submit(Club.join, Rower(born="soon"), Boat())
+
+
+@pytest.mark.parametrize("model", [Person, Rower])
+def test_a_storm_can_draw_models(model: Any) -> None:
+    assert type(values_of(model)(random.Random(1)).born) is date

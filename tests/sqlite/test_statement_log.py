@@ -274,6 +274,17 @@ def test_a_caught_stack_overflow_hides_no_write_from_the_log() -> None:
     assert_replays(leader)
 
 
+def test_a_rowid_that_sqlite_has_chosen_at_random_is_not_logged() -> None:
+    leader, highest = Leader(SharingScript()), 2**63 - 1
+    leader.run("replace into notes values (1, 1)", f"insert into parents values ({2**60}, 'ann')")
+    with pytest.raises(CommandFailed, match="at random"):
+        leader.run(
+            f"update parents set id = {highest}",
+            "insert into parents (name) values ('bob')",
+            f"update parents set id = 1 where id = {highest}",
+        )
+
+
 def test_a_command_that_fills_the_disk_fails_alone() -> None:
     leader = Leader(Wild())
     leader.adapter.backend.store.copy.writer.run("pragma max_page_count = 50")
@@ -304,7 +315,7 @@ def test_a_deferred_key_is_checked_before_its_command_is_logged() -> None:
     [
         ["create table t (a, b default (date('now')))", "create index i on t (date(a))"],
         ["create table t (a, b default (date('now')))", "create index i on t (b) where \"DATE\"(a) > '1'"],
-        ["create table t (a datetime(6) check (date(t.a) not null), b default (date()))"],
+        ["create table t (a datetime(6) check (date(main.t.a) not null), b default (date()))"],
         ["create table t (a, b default (date('now')), c as (strftime('%Y', a)) stored)"],
         [
             "create table date (z primary key, y, b default (date('now'))) without rowid",

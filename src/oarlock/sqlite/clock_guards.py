@@ -67,8 +67,18 @@ def _conditions_in(kind: str, sql: str) -> list[str]:
             else:
                 is_call = any(each[0] == "(" for each in find_tokens(sql[: start.start()]))
             if is_call and name in DATE_FUNCTIONS:
-                arguments = sql[start.end() : token.start()]
+                arguments = _without_database(sql[start.end() : token.start()])
                 comma = "," if find_tokens(arguments) else ""
                 conditions.append(f"{DEPENDENCY_OF}('{name}'{comma} {arguments}) != ''")
         previous = token[0].lower()
     return conditions
+
+
+def _without_database(expression: str) -> str:
+    """Turn `main.table.column` into `table.column`, by which a trigger can mean its new row."""
+    tokens = find_tokens(expression)
+    for place in reversed(range(len(tokens) - 3)):
+        name, dot, table, second_dot = tokens[place : place + 4]
+        if (name[0].strip('"`[]').lower(), dot[0], second_dot[0]) == ("main", ".", "."):
+            expression = expression[: name.start()] + expression[table.start() :]
+    return expression

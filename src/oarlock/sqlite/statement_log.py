@@ -129,8 +129,10 @@ class SqliteLog:
 
     def _diverged(self, index: int, difference: str) -> Diverged:
         self.has_diverged = True
-        return Diverged(
+        error = Diverged(
             f"the entry at index {index} has another outcome here than on its leader ({difference}). This "
             "member takes the state of one that has applied it. If none has, check that they run the SQLite "
             f"that the leader ran, or restore the result of `oarlock replica backup --until {index - 1}`"
         )
+        error.difference = difference
+        return error

@@ -18,12 +18,15 @@ from oarlock.sqlite.connection import ROWID_LIMIT, ROWID_TOO_HIGH, Connection, C
 from oarlock.sqlite.full_text import FLUSH, TOUCH_SCHEMA, FullText, sets_option
 from oarlock.sqlite.recording import Logged, Outcome, Recording, checksum_of_rows
 from oarlock.sqlite.savepoints import Savepoints
+from oarlock.sqlite.schema import quoted, tables_of
 from oarlock.sqlite.statements import Statement, examine, plain_parameters
 
 T = TypeVar("T")
 
 _UNRECORDED = "the command cannot continue after this error in a statement"
 _NO_OUTCOME = (0, 0, 0)
+_RANDOM_ROWID_MIN = 2**32
+"""Of the rowids that SQLite chooses at random, one in a billion is lower."""
 _LOCAL_ERRORS = {sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_ABORT, sqlite3.SQLITE_MISUSE, sqlite3.SQLITE_CORRUPT}
 
 
@@ -102,10 +105,20 @@ class Writer(Connection):
             self._examine(error)
             raise
         self._record(statement.sql, parameters, outcome, drawn)
-        if outcome[1] >= ROWID_LIMIT:
+        if outcome[1] >= ROWID_LIMIT or (outcome[1] >= _RANDOM_ROWID_MIN and self._has_high_rowid()):
             self.doom = ROWID_TOO_HIGH
             self.check()
         return cursor
+
+    def _has_high_rowid(self) -> bool:
+        """Whether SQLite may have chosen a rowid at random, beside a key that the command will yet lower."""
+        names = self.written.names
+        for name in [each.name for each in tables_of(self.run)] if names is None else names:
+            probe = f"select 1 from {quoted(name)} where _rowid_ >= {ROWID_LIMIT} limit 1"
+            # The table may be gone, or have no rowid.
+            if self.run(probe, tolerates=sqlite3.SQLITE_ERROR):
+                return True
+        return False
 
     def run_logged(self, sql: str) -> None:
         """Run a statement of Oarlock's own that belongs to the command, such as a savepoint."""

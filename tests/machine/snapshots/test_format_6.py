@@ -1,6 +1,6 @@
 """A stored snapshot of format 6, which feature level 4 writes, opens with the exact state of its writer.
 
-The file stands for users' data, and never changes.
+Format 7 only differs in its level. The files stand for users' data, and never change.
 """
 
 import enum
@@ -8,12 +8,13 @@ from decimal import Decimal
 from pathlib import Path
 
 import pydantic
+import pytest
 
 import oarlock
 from oarlock.machine import MachineAdapter
 from oarlock.machine.levels import Since
 
-STORED = Path(__file__).parents[1] / "format-6.snapshot"
+STORED = Path(__file__).parents[1]
 
 
 class Status(enum.Enum):
@@ -44,9 +45,12 @@ class Shop(oarlock.StateMachine):
         self.total += 100
 
 
-def test_a_snapshot_keeps_an_integer_an_enum_member_and_what_a_validator_would_drop() -> None:
+@pytest.mark.parametrize(("number", "level"), [(6, Since.EXACT_STATES), (7, Since.STATEMENTS)])
+def test_a_snapshot_keeps_an_integer_an_enum_member_and_what_a_validator_would_drop(
+    number: int, level: int
+) -> None:
     adapter = MachineAdapter(shop := Shop())
-    adapter.install(adapter.prepare([STORED.read_bytes()]), 100)
-    assert adapter.extensions.level == Since.EXACT_STATES
+    adapter.install(adapter.prepare([(STORED / f"format-{number}.snapshot").read_bytes()]), 100)
+    assert adapter.extensions.level == level
     assert repr(shop.total) == "100"
     assert (shop.order.status, shop.order.notes) == (Status.PAID, ["ordered", "paid"])

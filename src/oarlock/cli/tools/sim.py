@@ -208,6 +208,7 @@ class _SimulationBatch:
             ("repairs", tally.repairs),
             ("fleets", tally.fleet),
             ("builds", tally.builds),
+            ("statements", tally.statements),
         ):
             if counts := ", ".join(f"{kind} {number:,}" for kind, number in sorted(kinds.items())):
                 click.echo(f"{title}: {counts}")

@@ -22,6 +22,9 @@ _TRUE = _encode(True)
 class Diverged(IncompatibleCode):
     """A logged statement has another outcome on this member than it had on the leader."""
 
+    difference = ""
+    """The statement and its outcome, without the advice for an operator."""
+
 
 class Subject(enum.IntEnum):
     """What the leader has run."""

@@ -65,8 +65,9 @@ def apply_schema(adapter: MachineAdapter, entries: Sequence[bytes]) -> None:
 
 
 def divergence(what: str, error: Diverged) -> Finding:
-    difference = str(error).partition(". This member")[0]  # The rest is for the operator of a real member.
-    return Finding(f"a statement of {what} has different effects on the replicas", [difference], ROW_ORDER)
+    return Finding(
+        f"a statement of {what} has different effects on the replicas", [error.difference], ROW_ORDER
+    )
 
 
 def compare_classes(

@@ -15,6 +15,7 @@ from msgspec import NODEFAULT
 
 from oarlock.errors import UsageError
 from oarlock.machine.values.constraints import constraints_test
+from oarlock.machine.values.pydantic_models import validate_by_name
 from oarlock.machine.values.records import Style
 from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of
 from oarlock.sim.machine_tests.scalars import Constraints, draw_scalar
@@ -122,7 +123,7 @@ def _record(tree: Tree, rng: random.Random, depth: int) -> Any:
     if not tree.is_model:
         return _construct(tree, values)
     given = values.get("root") if cls.__pydantic_root_model__ else values
-    return cls.model_validate(given, by_alias=False, by_name=True)
+    return validate_by_name(cls, given)
 
 
 def _construct(tree: Tree, values: dict[str, Any]) -> Any:
