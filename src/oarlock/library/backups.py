@@ -45,6 +45,10 @@ async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path, large: 
     Args:
         large: Captures the state if it is large.
     """
+    while machine.backend.is_busy:  # The database is ahead of the applied index.
+        if runtime.halted is not None:
+            raise StorageError(f"{path}: cannot write the backup: {runtime.halted}")
+        await asyncio.sleep(_POLL_SECONDS)
     snapshot = runtime.describe_applied()
 
     def begin() -> Stepwise[Capture]:
