@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import logging
 import sqlite3
-from collections.abc import Iterator
-from contextlib import closing, suppress
-from itertools import accumulate
+from contextlib import suppress
 from typing import Any
 from weakref import WeakSet
 
@@ -21,8 +19,8 @@ from sqlalchemy.sql.visitors import iterate
 
 from oarlock.machine.versions import current_version
 from oarlock.sqlite.machine import Database
-from oarlock.sqlite.schema import find_tokens, name_in
 from oarlock.sqlite.store import Store
+from oarlock.sqlite.table_facts import facts_of
 
 _log = logging.getLogger("oarlock.library")
 
@@ -30,24 +28,6 @@ _DEFINITIONS = """
     select sql from sqlite_schema
     where tbl_name = ? collate nocase and type in ('table', 'index') and sql not like 'create virtual %'
     order by type desc"""
-_FACTS = """
-    select printf('the column %s %s', name, case
-        when type like '%int%' then 'integer'
-        when type like '%char%' or type like '%clob%' or type like '%text%' then 'text'
-        when type like '%blob%' or type = '' then 'blob'
-        when type like '%real%' or type like '%floa%' or type like '%doub%' then 'real'
-        else 'numeric' end) || case when pk then ' primary key' when "notnull" then ' not null' else '' end
-    from pragma_table_xinfo(:table)
-    union select printf('the default %s for %s', dflt_value, name)
-    from pragma_table_xinfo(:table) where dflt_value not null
-    union select printf('the foreign key from %s to %s (on delete %s, on update %s)',
-        "from", "table", on_delete, on_update)
-    from pragma_foreign_key_list(:table)
-    union select printf('the %s%sindex on (%s)',
-        iif(partial, 'partial ', ''), iif("unique", 'unique ', ''),
-        (select group_concat(ifnull(name, 'an expression'), ', ') from pragma_index_info(list.name)))
-    from pragma_index_list(:table) list where origin != 'pk'"""
-"""Types count by their affinity, and indexes without their names, because only that affects the rows."""
 
 
 class ModelCheck:
@@ -79,8 +59,8 @@ class ModelCheck:
         if not (stored := self._definitions(table.name)):
             return  # It may belong to another database. If not, using it fails.
         parts: list[Any] = [CreateTable(table), *map(CreateIndex, table.indexes)]
-        declared = _facts(table.name, [str(each.compile(dialect=dialect)) for each in parts])
-        present = _facts(table.name, stored)
+        declared = facts_of(table.name, [str(each.compile(dialect=dialect)) for each in parts])
+        present = facts_of(table.name, stored)
         extra = present - declared
         if self._definitions("alembic_version"):  # A migration needs a default to fill a new column.
             extra = {each for each in extra if each.split()[1] != "default"}
@@ -94,28 +74,3 @@ class ModelCheck:
 
     def _definitions(self, table: str) -> list[str]:
         return [sql for (sql,) in Database(self._store).execute(_DEFINITIONS, (table,))]
-
-
-def _facts(table: str, definitions: list[str]) -> set[str]:
-    """Describe a table and its indexes, however their definitions are worded."""
-    with closing(sqlite3.connect(":memory:")) as scratch:
-        for each in definitions:
-            scratch.execute(each)
-        facts = {fact.lower() for (fact,) in scratch.execute(_FACTS, {"table": table})}
-    return facts.union(*map(_clauses, definitions))
-
-
-def _clauses(sql: str) -> Iterator[str]:
-    """Yield the parts of a definition that no pragma describes."""
-    words = [each[0] if each[0][0] == "'" else name_in(each[0]) for each in find_tokens(sql)]
-    for start, word in enumerate(words):
-        rest = words[start + 1 :]
-        if word in ("check", "as") and rest[:1] == ["("]:
-            depths = [*accumulate((each == "(") - (each == ")") for each in rest)]
-            yield f"the clause {word} ({' '.join(rest[1 : depths.index(0)])})"
-        elif word == "collate":
-            yield f"the collation {rest[0]}"
-        elif word == "where" and words[1] != "table":
-            yield f"the clause where {' '.join(rest)}"
-        elif word in ("autoincrement", "deferred"):
-            yield f"the clause {word}"

@@ -277,7 +277,7 @@ class SqliteBackend(Backend):
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         label, code_version = self.store.label, declared_by(type(self.machine)).version
         try:
-            head, database = _split(iter(chunks))
+            head, database = split_snapshot(iter(chunks))
         except DECODE_ERRORS as error:
             raise IncompatibleCode(f"{label} cannot read the snapshot: {error}") from None
         if head.version > code_version:
@@ -351,7 +351,7 @@ def _takes_long(command: Command) -> bool:
     )  # An array's header comes first.
 
 
-def _split(chunks: Iterator[bytes]) -> tuple[_Head, Iterator[bytes]]:
+def split_snapshot(chunks: Iterator[bytes]) -> tuple[_Head, Iterator[bytes]]:
     """Return the head of a snapshot, and the chunks of its database. Raises one of `DECODE_ERRORS`."""
     data, start = bytearray(), len(_MAGIC) + _SIZE_BYTES
     for chunk in chunks:

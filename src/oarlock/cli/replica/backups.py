@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import sys
 import time
 from collections.abc import Callable, Iterable
@@ -11,6 +12,7 @@ from contextlib import redirect_stdout, suppress
 from functools import partial
 from itertools import count, takewhile
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, BinaryIO
 
 import click
@@ -37,6 +39,7 @@ _EXISTING = click.Path(exists=True, file_okay=False, path_type=Path)
 @click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
 @click.option("--until", metavar="POINT", help="Write the state at this earlier index, marker or time.")
 @click.option("--machine", metavar="MODULE:CLASS", help="For --until: the member's class, if it is your own.")
+@click.option("--sqlite", is_flag=True, help="Write the tables of a SqliteMachine as a plain SQLite file.")
 @timeout_option(3600)
 def _backup(
     data_dir: tuple[Path, ...],
@@ -44,6 +47,7 @@ def _backup(
     config: Path | None,
     until: str | None,
     machine: str | None,
+    sqlite: bool,
     timeout: float,
 ) -> None:
     """Write the state of a cluster, or of the member in DATA_DIR, to FILE.
@@ -64,7 +68,7 @@ def _backup(
     if len(data_dir) + bool(config) > 1 or not (data_dir or config or os.environ.get("OARLOCK_CLUSTER")):
         raise UsageError("give either one DATA_DIR or --config admin.toml, and the FILE to write")
     is_piped = _is_standard_output(file)
-    write = _to_stream(sys.stdout.buffer) if is_piped else _to_file(file)
+    write = _to_stream(sys.stdout.buffer, sqlite) if is_piped else _to_file(file, sqlite)
     with interruptible(), redirect_stdout(sys.stderr if is_piped else sys.stdout):
         if until is not None:
             from oarlock.cli.replica.past import MemberPast
@@ -85,25 +89,38 @@ def _is_standard_output(file: str) -> bool:
     return False
 
 
-def _to_stream(stream: BinaryIO) -> Write:
+def _to_stream(stream: BinaryIO, is_plain: bool) -> Write:
     from oarlock.library.backups import stream_backup
     from oarlock.storage.snapshot_file import Label
 
     def write(snapshot: Snapshot, chunks: Iterable[bytes], build: str | None) -> None:
         stream_backup(stream.write, snapshot, chunks, Label(int(time.time()), build))
 
+    def write_plain(snapshot: Snapshot, chunks: Iterable[bytes], build: str | None) -> None:
+        with TemporaryDirectory() as directory:
+            _to_database(path := Path(directory, "copy.db"))(snapshot, chunks, build)
+            with path.open("rb") as file:
+                shutil.copyfileobj(file, stream)
+
     if stream.isatty():
         raise UsageError("a terminal would garble the backup: redirect it, and run ssh or kubectl without -t")
-    return write
+    return write_plain if is_plain else write
 
 
-def _to_file(file: str) -> Write:
+def _to_file(file: str, is_plain: bool) -> Write:
     from oarlock.library.backups import check_target, write_backup
 
     if "://" in file:
         raise UsageError("FILE cannot be a URL: give -, and pipe the backup into a program that uploads it")
     check_target(Path(file))
-    return partial(write_backup, Path(file))
+    return _to_database(Path(file)) if is_plain else partial(write_backup, Path(file))
+
+
+def _to_database(path: Path) -> Write:
+    from oarlock.sqlite.plain.exporting import check_unused, export
+
+    check_unused(path)
+    return lambda snapshot, chunks, build: export(chunks, path)
 
 
 async def _fetch_backup(write: Write, timeout: float, access: RemoteAccess) -> int:
@@ -153,6 +170,7 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
 @click.option("--name", help="The name of this member.")
 @click.option("--initial-cluster", help="All members, as a=http://host:port,b=…")
 @click.option("--token", help="The cluster token that the program uses. [oarlock]")
+@click.option("--machine", metavar="MODULE:CLASS", help="The SqliteMachine, if FILE is a plain SQLite file.")
 def _restore(
     file: Path | str,
     data_dir: Path | None,
@@ -160,25 +178,35 @@ def _restore(
     name: str | None,
     initial_cluster: str | None,
     token: str | None,
+    machine: str | None,
 ) -> None:
-    """Create DATA_DIR for one member of a new cluster, from the backup FILE, which may be a URL."""
+    """Create DATA_DIR for one member of a new cluster, from the backup FILE, which may be a URL.
+
+    FILE can also be a plain SQLite file with the tables of the class in --machine. It is only read.
+    """
     from oarlock.library.backup_store.store import open_backup
     from oarlock.library.config_files import MemberFile, data_path, read_file
     from oarlock.library.identity import initial_members
-    from oarlock.library.restore import restore
+    from oarlock.library.restore import plain_database, restore
+    from oarlock.ready.member import instantiate, load_machine
     from oarlock.ready.revocations import check_hosts
 
+    is_plain = plain_database(file) is not None
     if config is not None:
         own = read_file(config, MemberFile)
         data_dir, name = data_dir or data_path(own.data_dir, config.parent), name or own.name
-        if not initial_cluster:
+        machine = machine or own.machine
+        if not (initial_cluster or is_plain):
             check_hosts(config, own, open_backup(file).snapshot.configuration)
         initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
     if data_dir is None or name is None or initial_cluster is None:
         raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
     token = "oarlock" if token is None else token
     with interruptible():
-        index = restore(file, data_dir, name=name, initial_cluster=initial_cluster, token=token)
+        instance = instantiate(load_machine(machine)) if machine and is_plain else None
+        index = restore(
+            file, data_dir, name=name, initial_cluster=initial_cluster, token=token, machine=instance
+        )
     if len(initial_members(initial_cluster, token)) > 1:
         advice = "Restore the others, then start them all."
     else:
@@ -186,7 +214,8 @@ def _restore(
             "Start this member, and let any others join it with empty directories. "
             "Do not restore them: each would become a cluster of its own."
         )
-    click.echo(f"{data_dir} has the state up to index {index}. {advice}")
+    content = f"the rows of {file}" if is_plain else f"the state up to index {index}"
+    click.echo(f"{data_dir} has {content}. {advice}")
 
 
 def warn_of(data_dir: Path, request: str, timeout: float) -> None:

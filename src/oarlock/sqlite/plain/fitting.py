@@ -1,0 +1,94 @@
+"""Finds the version of a class that has the tables of a file, or says how they differ."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from pathlib import Path
+
+from oarlock.errors import UsageError
+from oarlock.sqlite.plain.stamp import VIEW, Stamp, definitions_in
+from oarlock.sqlite.table_facts import facts_of, words_in
+
+Outline = dict[str, set[str]]
+"""The facts about each table, index, view and trigger."""
+
+_SHOWN_DIFFERENCES = 20
+_OPTIONS = """
+    select 'the option without rowid' from pragma_table_list(:table) where wr
+    union select 'the option strict' from pragma_table_list(:table) where strict
+    union select 'the rowid as its key' from pragma_table_info(:table)
+    where pk and not exists (select 1 from pragma_index_list(:table) where origin = 'pk')"""
+
+
+def outline_of(database: sqlite3.Connection, *, with_order: bool) -> Outline:
+    """Describe a database, however its statements were worded, and optionally the order of its columns."""
+    outline: Outline = {}
+    for kind, name, sql in definitions_in(database):
+        words = words_in(sql)
+        if words[1] == "table":
+            facts = facts_of(name, [sql]).union(_more_facts(database, name, words, with_order))
+        else:
+            facts = {f"the definition `{' '.join(words)}`"}
+        outline[f"the {kind} {name.lower()}"] = facts
+    return outline
+
+
+def _more_facts(
+    database: sqlite3.Connection, table: str, words: list[str], with_order: bool
+) -> Iterator[str]:
+    yield from (each for (each,) in database.execute(_OPTIONS, {"table": table}))
+    for place, word in enumerate(words):
+        if words[place - 2 : place] == ["on", "conflict"]:
+            yield f"the clause on conflict {word}"
+    if with_order:
+        columns = database.execute("select lower(name) from pragma_table_xinfo(?)", (table,))
+        yield f"the order ({', '.join(each for (each,) in columns)})"
+    if table == "alembic_version":
+        yield from (f"the revision {row[0]}" for row in database.execute("select * from alembic_version"))
+
+
+def find_version(
+    path: Path, label: str, file: Outline, stamp: Stamp | None, known: dict[int, Outline]
+) -> int:
+    """Return the version of a file, or raise `UsageError`.
+
+    Args:
+        known: The class's tables at the last version before each upgrade, and at its own version.
+    """
+    if stamp is not None:
+        if not isinstance(stamp.version, int) or not 1 <= stamp.version <= max(known):
+            raise UsageError(
+                f"the view {VIEW} in {path} names version {stamp.version}, but {label} has version "
+                f"{max(known)}: use the code that belongs to the file"
+            )
+        version = min(each for each in known if each >= stamp.version)
+        known = {version: known[version]}
+        # Commands can create tables, and an upgrade with `create_all` follows today's models.
+        if stamp.is_intact and (not known[version] or file.keys() & known[version].keys()):
+            return version
+    differences = {version: [*_differences(file, each)] for version, each in known.items()}
+    fitting = [version for version, found in differences.items() if not found]
+    if len(fitting) > 1:
+        raise UsageError(
+            f"{path} fits the versions {' and '.join(map(str, fitting))} of {label}, so it is unclear which "
+            f"upgrades its rows still need. Name its version in the file, as in `create view {VIEW} as "
+            f"select {fitting[-1]}`"
+        )
+    if fitting:
+        return fitting[0]
+    closest = min(known, key=lambda each: (not known[each], len(differences[each]), -each))
+    lines = differences[closest]
+    if len(lines) > _SHOWN_DIFFERENCES:
+        lines[_SHOWN_DIFFERENCES:] = [f"and {len(lines) - _SHOWN_DIFFERENCES} more"]
+    heading = f"{path} does not fit {label}: change the class, or a copy of the file. At version {closest}:"
+    raise UsageError("\n  ".join([heading, *lines]))
+
+
+def _differences(file: Outline, declared: Outline) -> Iterator[str]:
+    for name in sorted(file.keys() | declared.keys()):
+        for side, own, other in (("file", file, declared), ("class", declared, file)):
+            if name not in other:
+                yield f"only the {side} has {name}"
+            elif extra := own.get(name, set()) - other[name]:
+                yield f"in {name}, only the {side} has {', '.join(sorted(extra))}"
