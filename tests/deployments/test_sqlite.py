@@ -23,7 +23,7 @@ from tests.deployments.processes import Deployment
 from tests.polling import PATIENCE
 
 sys.path.insert(0, str(Path(__file__).parents[2] / "examples"))
-from sqlite_machine import Database, transaction
+from storage_engine import Database, transaction
 
 CREATE = ["create table if not exists stock (item text unique, count integer check (count >= 0))"]
 CHANGE = "insert into stock values (?1, max(?2, 0)) on conflict (item) do update set count = count + ?2"

@@ -1,10 +1,10 @@
-"""A replicated SQLite database: a `Machine` that keeps its state on disk.
+"""A storage engine of your own: a low-level `Machine` that keeps its state on disk.
 
-This shows the interface for a storage engine of your own. Applications use `oarlock.SqliteMachine` instead.
+SQLite only stands in for that engine. For an application on `oarlock.SqliteMachine`, see `examples/orders`.
 
 A command is a transaction: a JSON list of statements with their parameters. Run one member with::
 
-    python examples/sqlite_machine.py
+    python examples/storage_engine.py
 """
 
 from __future__ import annotations
