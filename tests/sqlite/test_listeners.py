@@ -117,3 +117,7 @@ async def event_after_repair(cluster: Cluster, listen: Any, skipped: int = 0) ->
 
 async def test_a_repair_is_a_gap(cluster: Cluster) -> None:
     assert isinstance(await event_after_repair(cluster, oarlock.Replica.commands), oarlock.Gap)
+
+
+async def test_a_repair_is_a_change(cluster: Cluster) -> None:
+    assert (await event_after_repair(cluster, oarlock.Replica.changes)).replaced

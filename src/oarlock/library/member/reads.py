@@ -28,6 +28,7 @@ from oarlock.library.remote.messages import ROLLED_BACK
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.clock import QueryClock
+from oarlock.machine.executed.entries import Diverged
 from oarlock.runtime.reads import OnReady
 from oarlock.runtime.runtime import Runtime
 
@@ -321,6 +322,8 @@ class Reads:
         runtime, machine = self.runtime, self.machine
 
         def changed() -> bool:
+            if isinstance(runtime.halted, Diverged):
+                return False  # The repair will be the next change.
             if runtime.halted is not None:
                 return isinstance(runtime.halted, IncompatibleCode) or runtime.stands_by
             return machine.changed_at > after
