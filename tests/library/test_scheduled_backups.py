@@ -273,6 +273,31 @@ async def test_staging_with_the_location_of_production_is_never_restored_in_its_
         await fleet.start("a", backups=shelf(restore=True))
 
 
+async def test_staging_that_ran_while_production_was_down_is_not_its_successor(fleet, shelf, tmp_path):
+    good = await leave_backups(fleet, shelf)
+    async with fleet_in(tmp_path / "staging") as staging:
+        await staging.start("a", backups=shelf(restore=True))
+        await shelf.gets(await add(staging["a"], 100))
+    with pytest.raises(oarlock.DataDirError, match=f"may be a copy's.*{good.name}"):
+        await fleet.start("a", backups=shelf(restore=True))
+
+
+async def test_the_last_survivor_backs_up_what_it_has(fleet, tmp_path, monkeypatch):
+    monkeypatch.setattr(backup_schedule, "GRACE_SECONDS_MIN", 0.0)
+    fleet.initial, shelf = "ab", Shelf(tmp_path / "share/backups")
+    shelf.path.parent.mkdir()
+    await fleet.start("ab", backups=shelf())
+    shelf.path.parent.rmdir()  # The store is away until the majority is lost.
+    await until_started(fleet.members.values())
+    await add(fleet["a"])
+    await lose(fleet, "b")
+    await until(lambda: not fleet["a"].status().leader)
+    with pytest.raises(oarlock.RequestTimeout, match="oarlock replica backup DATA_DIR"):
+        await fleet["a"].backup(tmp_path / "file", timeout=0.1)
+    shelf.path.parent.mkdir()
+    await shelf.gets(1)
+
+
 @pytest.mark.processes
 async def test_a_shared_member_restores_and_backs_up(fleet, shelf):
     await leave_backups(fleet, shelf)

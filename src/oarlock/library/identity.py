@@ -200,3 +200,16 @@ def initial_members(initial_cluster: Mapping[str, str] | str, token: str) -> tup
         raise UsageError("initial_cluster: two members have the same URL")
     members = [Member(member_id(token, name), name, (url,)) for name, url in addresses.items()]
     return tuple(sorted(members, key=lambda member: member.id))
+
+
+def removed_member(initial: tuple[Member, ...], saved: Configuration) -> Member | None:
+    """Return an initial member that its cluster no longer had when it was saved."""
+    if {each.id for each in initial}.isdisjoint((*saved.ids, *saved.removed)):
+        return None  # The file is from a new `init`, whose authority knows none of the earlier members.
+    names = {each.name for each in saved.members}
+    urls = {url for each in saved.members for url in each.peer_urls}
+    for each in initial:
+        # A member keeps its URL if it is wiped, and its ID and its name if it moves.
+        if urls.isdisjoint(each.peer_urls) and (each.id in saved.removed or each.name not in names):
+            return each
+    return None

@@ -10,8 +10,9 @@ from pathlib import Path
 from oarlock.errors import DECODE_ERRORS, OarlockError, UsageError
 from oarlock.host.addresses import advertised_urls, parse_peer_url
 from oarlock.library.config_files import ClientFile, Credentials, MemberFile
+from oarlock.library.identity import removed_member
 from oarlock.library.remote.endpoints import Endpoints
-from oarlock.raft import Configuration, Member
+from oarlock.raft import Configuration
 from oarlock.ready.files import origin_of, unaccepted_clients
 from oarlock.ready.statuses import request_status
 from oarlock.tls import Certificates
@@ -87,7 +88,7 @@ def check_hosts(path: Path, file: MemberFile, saved: Configuration) -> None:
     origin = origin_of(file)
     if not origin.members:
         problem = f"{path} has join, because the hosts have changed since `init`"
-    elif (gone := _removed_member(origin.members, saved)) is not None:
+    elif (gone := removed_member(origin.members, saved)) is not None:
         problem = (
             f"{path} names {gone.name} at {gone.peer_urls[0]}, which is no member in the backup: if it was "
             "removed, the restore would let it in again"
@@ -100,16 +101,3 @@ def check_hosts(path: Path, file: MemberFile, saved: Configuration) -> None:
         f"{problem}. Give every restore the same current hosts. To use the backup's hosts, run "
         f"`oarlock replica restore FILE --config {path} --initial-cluster {hosts}`"
     )
-
-
-def _removed_member(initial: tuple[Member, ...], saved: Configuration) -> Member | None:
-    """Return an initial member that its cluster no longer had when it was saved."""
-    if {each.id for each in initial}.isdisjoint((*saved.ids, *saved.removed)):
-        return None  # The file is from a new `init`, whose authority knows none of the earlier members.
-    names = {each.name for each in saved.members}
-    urls = {url for each in saved.members for url in each.peer_urls}
-    for each in initial:
-        # A member keeps its URL if it is wiped, and its ID and its name if it moves.
-        if urls.isdisjoint(each.peer_urls) and (each.id in saved.removed or each.name not in names):
-            return each
-    return None

@@ -58,12 +58,15 @@ _pack_number = struct.Struct("<Q").pack
 
 
 class Label(msgspec.Struct, frozen=True):
-    """What a backup tells people about itself. Nothing depends on it, and earlier releases skip it."""
+    """What a backup tells about its origin. Earlier releases skip it."""
 
     date: int
     """The Unix time at which it was written."""
     build: str | None = None
     """The build in force: "" if there was none, and None if the writer could not tell."""
+    token: str = ""
+    join: tuple[str, ...] = ()
+    """The writer's cluster token and `join`, which only a scheduled backup records."""
 
 
 class Footer(msgspec.Struct, frozen=True, array_like=True):

@@ -7,6 +7,7 @@ import pytest
 
 import oarlock
 from oarlock.library.backup_store import places
+from oarlock.library.backup_store.sites import Site
 from oarlock.library.backup_store.store import BackupStore, open_backup
 from oarlock.library.backups import write_backup
 from oarlock.raft.types import Configuration, Snapshot
@@ -24,11 +25,11 @@ def store(request, tmp_path):
 def add(store, tmp_path):
     years = itertools.count(2999, -1)  # The clock runs backwards.
 
-    def add(index, history=PRODUCTION, founded=PRODUCTION, seen=None):
+    def add(index, history=PRODUCTION, founded=PRODUCTION, seen=None, token="", hosts="ab"):
         seen, year = seen or store.catalog(), next(years)
         write_backup(source := tmp_path / str(year), Snapshot(index, 1, Configuration()), [b"state"])
         new = seen.next_of(history, founded, index, f"{year}0101T000000Z")
-        if store.add(new, open_backup(source), Label(0), member=1):
+        if store.add(new, open_backup(source), Label(0, None, token, tuple(hosts)), member=1):
             store.prune(new, 2, seen)
         return new.name
 
@@ -78,6 +79,33 @@ def test_copies_of_one_history_do_not_prune_each_other(store, add):
     names = {add(index) for index in (50, 20, 60, 70, 80)}
     assert set(store.catalog().names) == names
     assert "two copies of one cluster" in store.catalog().conflict()
+
+
+def test_a_copy_of_the_disks_keeps_the_last_backup_of_the_original(store, add):
+    add(1, hosts="ab")
+    original = add(2, hosts="bc")
+    copies = [add(index, hosts="xy") for index in range(3, 7)]
+    catalog = store.catalog()
+    assert sorted(catalog.names) == [original, *copies[-2:]]
+    assert store.rival_of(catalog.newest(), catalog, Site("", frozenset("bc"))).name == original
+
+
+@pytest.mark.parametrize(
+    ("token", "hosts", "own", "is_in_doubt"),
+    [
+        pytest.param("shop", "xy", "ab", True, id="a copy"),
+        pytest.param("staging", "ab", "ab", True, id="a copy in another namespace"),
+        pytest.param("shop", "xy", "mn", True, id="a copy, and new hosts"),
+        pytest.param("shop", "c", "abc", True, id="two recoveries"),
+        pytest.param("shop", "xy", "xy", False, id="moved before"),
+        pytest.param("", "bc", "mn", False, id="moves now"),
+    ],
+)
+def test_the_sites_decide_whether_a_later_history_is_in_doubt(store, add, token, hosts, own, is_in_doubt):
+    add(1, token="shop", hosts="ab")
+    add(2, COPY, token=token, hosts=hosts)
+    catalog = store.catalog()
+    assert bool(store.rival_of(catalog.newest(), catalog, Site("shop", frozenset(own)))) == is_in_doubt
 
 
 @pytest.mark.parametrize("url", ["ftp://me:hun/ter@2@host/x", "ftp://hunter@host", "ftp://host/x?key=hunter"])

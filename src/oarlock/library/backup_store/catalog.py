@@ -61,6 +61,13 @@ class Catalog:
     def newest_of(self, history: int) -> Listed | None:
         return max(self._histories.get(history, ()), default=None)
 
+    def ends(self) -> list[Listed]:
+        """Return the first and the last backup of each history, the newest first."""
+        return sorted({*self._lasts, *(each[0] for each in self._histories.values())}, reverse=True)
+
+    def after(self, backup: Listed) -> Listed | None:
+        return next((each for each in self._histories[backup.history] if each > backup), None)
+
     def next_of(self, history: int, founded: int, log_index: int, date: str) -> Listed:
         """Name a new backup, given the history IDs of its cluster and of the one that was founded."""
         number, last = max((each.number for each in self._lasts), default=0) + 1, self.newest_of(history)

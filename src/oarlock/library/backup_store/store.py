@@ -26,9 +26,10 @@ from oarlock.library.backup_store.places import (
     resolved,
     shown,
 )
+from oarlock.library.backup_store.sites import Site
 from oarlock.library.backups import BackupFile, stream_backup
 from oarlock.raft.types import StoredSnapshot
-from oarlock.storage.snapshot_file import Label
+from oarlock.storage.snapshot_file import Footer, Label
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -120,8 +121,24 @@ class BackupStore:
 
     def content_of(self, listed: Listed) -> StoredSnapshot | None:
         """Return the metadata of a backup, or None if its end is missing or damaged."""
+        return footer.stored if (footer := self._footer_of(listed)) else None
+
+    def site_of(self, listed: Listed) -> Site:
+        """Return where a backup was written. The site of a damaged one differs from no other."""
+        return Site.of_backup(footer) if (footer := self._footer_of(listed)) else Site("", frozenset())
+
+    def rival_of(self, newest: Listed, catalog: Catalog, own: Site) -> Listed | None:
+        """Return a backup from another site than the newest, unless only the newest is from the own site."""
+        last = self.site_of(newest)
+        for each in catalog.ends():
+            site = self.site_of(each)
+            if site.differs_from(last) and (own.differs_from(last) or not own.differs_from(site)):
+                return each
+        return None
+
+    def _footer_of(self, listed: Listed) -> Footer | None:
         try:
-            return self.open(listed.name).footer.stored
+            return self.open(listed.name).footer
         except StoreFailure:
             raise
         except StorageError:
@@ -156,8 +173,12 @@ class BackupStore:
 
     def prune(self, new: Listed, keep: int, before: Catalog) -> None:
         """Delete what a verified backup has made obsolete, including the uploads that began before it."""
-        obsolete = [each.name for each in self.catalog().obsolete(new, keep)]
-        self._remove([*obsolete, *_unfinished(before, new.history)])
+        catalog = self.catalog()
+        for each in catalog.obsolete(new, keep):
+            # A cluster that seems to have moved may be a copy of the disks, while the original is down.
+            if not self.site_of(each).differs_from(self.site_of(catalog.after(each) or new)):
+                self._remove([each.name])
+        self._remove(_unfinished(before, new.history))
 
     def _remove(self, names: Iterable[str]) -> None:
         for name in names:

@@ -25,6 +25,7 @@ from oarlock.library.backup_store.settings import Backups
 from oarlock.library.backup_store.store import BackupStore
 from oarlock.library.backups import BackupFile
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.identity import BootstrapArguments
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.node.history import logged_id
 from oarlock.raft import NodeId
@@ -58,7 +59,8 @@ class BackupSchedule:
     """One member's part in the scheduled backups.
 
     Args:
-        take_snapshot: Returns a snapshot with every command that was acknowledged before the call.
+        take_snapshot: Returns a snapshot with every command that was acknowledged before the call. If its
+            argument is true, the commands that this member has applied are enough.
     """
 
     def __init__(
@@ -66,11 +68,13 @@ class BackupSchedule:
         runtime: Runtime,
         machine: CheckedMachine,
         settings: Backups,
-        take_snapshot: Callable[[], Awaitable[BackupFile]],
+        origin: BootstrapArguments,
+        take_snapshot: Callable[[bool], Awaitable[BackupFile]],
     ) -> None:
         self._runtime = runtime
         self._machine = machine
         self._settings = settings
+        self._origin = origin
         self._take_snapshot = take_snapshot
         self._store = BackupStore(str(settings.location))
         self._tick = max(min(_TICK_SECONDS, settings.every / 10), _TICK_SECONDS_MIN)
@@ -207,7 +211,10 @@ class BackupSchedule:
         try:
             if not (history := logged_id(self._runtime.raft)):
                 raise Busy("the cluster has no history ID yet, for which all members have to run once")
-            source = await self._take_snapshot()
+            # A survivor has the only copy of the last writes. But once its cluster has been restored or
+            # recovered, it is a leftover, whose backup would only cause a conflict.
+            is_survivor = self._newest is not None or self._catalog.newest() is None
+            source = await self._take_snapshot(is_survivor and not self._runtime.leader_id)
             ours, theirs = source.footer.stored, self._content
             if theirs is not None and (ours.size, ours.checksum) == (theirs.size, theirs.checksum):
                 self._covered = source.snapshot.index  # Loading a snapshot has looked like a change.
@@ -219,7 +226,7 @@ class BackupSchedule:
 
     async def _upload(self, source: BackupFile, history: int) -> None:
         store, extensions, began = self._store, self._machine.adapter.extensions, monotonic()
-        label = Label(int(time.time()), extensions.tenure.build)
+        label = Label(int(time.time()), extensions.tenure.build, self._origin.known_token, self._origin.join)
         date = f"{datetime.fromtimestamp(label.date, UTC):{_DATE}}"
         new = self._catalog.next_of(history, extensions.epoch.origin or history, source.snapshot.index, date)
         if not await store.call(store.add, new, source, label, self._runtime.node_id):

@@ -12,8 +12,10 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, DiskFailure, StorageError
 from oarlock.host.timeouts import wait_for
+from oarlock.library.backup_store.catalog import Catalog, Listed
 from oarlock.library.backup_store.places import StoreFailure
 from oarlock.library.backup_store.settings import Backups
+from oarlock.library.backup_store.sites import Site
 from oarlock.library.backup_store.store import BackupStore
 from oarlock.library.identity import BootstrapArguments, initial_members
 from oarlock.library.restore import restore_member
@@ -64,23 +66,34 @@ class StoreSource:
     def _read_offer(self) -> Offer:
         try:
             catalog = self._store.catalog()
+            if (newest := catalog.newest()) is None:
+                return Offer()
+            refusal = self._refusal(newest, catalog)
         except StoreFailure as error:
             return Offer(unknown=str(error))
-        if (newest := catalog.newest()) is None:
-            return Offer()
-        path, refusal = self._store.path_of(newest.name), ""
-        if conflict := catalog.conflict():
-            refusal = (
-                f"{self._store.name} {conflict}. {_VOLUMES}. Otherwise, compare them with `oarlock inspect`, "
+        return Offer(newest.name, self._store.path_of(newest.name), newest.log_index, refusal)
+
+    def _refusal(self, newest: Listed, catalog: Catalog) -> str:
+        """Return why the newest backup is not to be restored, or ""."""
+        store, conflict = self._store, catalog.conflict()
+        if not conflict and (rival := store.rival_of(newest, catalog, Site.of_member(self._origin))):
+            conflict = (
+                f"has {newest.name} as its newest backup, which may be a copy's, because its cluster had "
+                f"other addresses or another cluster_token than that of {rival.name}"
+            )
+        if conflict:
+            return (
+                f"{store.name} {conflict}. {_VOLUMES}. Otherwise, compare them with `oarlock inspect`, "
                 f"and move the wrong cluster's files away, or {_BY_HAND}"
             )
-        elif not self._settings.restore:
-            refusal = (
+        path = store.path_of(newest.name)
+        if not self._settings.restore:
+            return (
                 f"a cluster has left backups, of which {path} is the newest. {_VOLUMES}. If all data is "
                 f"lost, set restore=True on all members, or {_BY_HAND}. For a new, empty cluster, "
                 "choose another location"
             )
-        return Offer(newest.name, path, newest.log_index, refusal)
+        return ""
 
     async def restore(self, offer: Offer) -> bool:
         try:

@@ -37,6 +37,7 @@ from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
 from oarlock.library.backup_store.places import check_usable_here
 from oarlock.library.backups import BackupFile, back_up, check_target
 from oarlock.library.changes import StateChange
+from oarlock.library.connections import secret_mismatch
 from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.assembly import Assembly
@@ -74,6 +75,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _log = logging.getLogger("oarlock.library")
+
+_NO_LEADER = (
+    "this member has no leader, so it may lack acknowledged commands. To save what it has, run "
+    "`oarlock replica backup DATA_DIR FILE` on its host"
+)
 
 ONE_LOOP = "start, use and close a Replica within one asyncio.run, in one process"
 
@@ -191,7 +197,9 @@ class LocalAccess(MemberAccess):
             parts.push_async_callback(components.builds.before_stop)
             if self._assembly.backups is not None and data_dir is not None:
                 take = partial(self._snapshot_file, data_dir)
-                schedule = BackupSchedule(runtime, components.machine, self._assembly.backups, take)
+                schedule = BackupSchedule(
+                    runtime, components.machine, self._assembly.backups, self._assembly.origin, take
+                )
                 components.backup_status = schedule.status
                 components.safeguards.spawn(parts, schedule.run)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
@@ -362,7 +370,22 @@ class LocalAccess(MemberAccess):
         seconds = min(timeout, self._assembly.limits.request_timeout)
         if (router := self.frontend.reads.router) is not None:
             await router.wait_for_first_build(running_loop().time() + seconds)
-        await self.frontend.reads.barrier(seconds)
+        try:
+            await self.frontend.reads.barrier(seconds)
+        except RequestTimeout as error:
+            if runtime.leader_id:
+                raise
+            raise RequestTimeout(error.seconds, False, secret_mismatch(runtime) or _NO_LEADER) from None
+        return await self._save_applied(backup, timeout)
+
+    async def _salvage(self) -> int:
+        """Write a snapshot of what a member without a leader has applied."""
+        if self.running().leader_id:
+            raise Busy("this member has a leader again: repeat the request")
+        return await self._save_applied(None, WRITE_SECONDS)
+
+    async def _save_applied(self, backup: Path | None, timeout: float) -> int:
+        runtime = self.running()
         self._check_own_state()
         if not self._machine.can_snapshot:
             raise UsageError(
@@ -381,8 +404,8 @@ class LocalAccess(MemberAccess):
         except TimeoutError:
             raise RequestTimeout(timeout, False) from None
 
-    async def _snapshot_file(self, data_dir: Path) -> BackupFile:
-        index = await self.snapshot(None, WRITE_SECONDS)
+    async def _snapshot_file(self, data_dir: Path, salvages: bool) -> BackupFile:
+        index = await (self._salvage() if salvages else self.snapshot(None, WRITE_SECONDS))
         return await in_thread(BackupFile.at, data_dir / "snapshots" / snapshot_name(index))
 
     def _check_own_state(self) -> None:
@@ -395,6 +418,7 @@ class LocalAccess(MemberAccess):
         seconds = self._assembly.limits.request_timeout
         return {
             "snapshot": partial(self.snapshot, None, WRITE_SECONDS),
+            "salvage": self._salvage,
             "upgrade": partial(self.upgrade, seconds),
             "level": self._level,
             "build": self._build_in_force,
