@@ -92,3 +92,11 @@ async def test_a_member_that_restarts_with_an_edited_model_shows_it_in_its_statu
         replica = await cluster.start(new)
         assert await replica.query(new.names) == []
         assert "only the model has the unique index" in repr(replica.status())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("build", [None, "first"])
+async def test_the_first_query_of_a_new_cluster_waits_for_its_tables(tmp_path: Any, build: Any) -> None:
+    async with AsyncExitStack() as stack:
+        replica = await Cluster(tmp_path, stack).start(cls := shop(), build=build)
+        assert await replica.query(cls.names) == []

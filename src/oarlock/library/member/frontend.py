@@ -59,7 +59,7 @@ class Frontend:
         self.admission = Admission(self.reads, self.proposer, self.disk_limit, rollout, features, peers)
         self.submit = self.admission.submit
         self._loop = asyncio.get_running_loop()
-        self._prepared = asyncio.Event()
+        self._prepared = self.reads.prepared
         runtime.startup.require(Step.FEATURE_LEVEL, self._prepared.is_set)
 
     @property

@@ -72,6 +72,8 @@ class Reads:
         """Exists once the cluster or a member has a build."""
         self.holding = False
         """Whether `barrier` waits for a halted member to resume."""
+        self.prepared = asyncio.Event()
+        """Is set once commands may be proposed."""
         self._ticking: asyncio.Future[BaseException | None] | None = None
         self._tick_began = 0.0
         self._has_reported_rollback = False
@@ -138,6 +140,11 @@ class Reads:
                 raise RequestTimeout(error.seconds, False, why) from None
             raise
         self._suspended = seconds
+        if self._awaits_tables:
+            try:
+                await wait_for(self.prepared.wait(), timeout)
+            except TimeoutError:
+                raise RequestTimeout(timeout, False, "the new cluster is still creating its tables") from None
         if not self._trusted.is_set():
             with suppress(TimeoutError):
                 await wait_for(self._trusted.wait(), timeout)
@@ -160,8 +167,16 @@ class Reads:
 
     @property
     def is_interrupted(self) -> bool:
-        """Whether reads wait for the end of a short halt, or for a consistency check."""
-        return self.holding or not self._trusted.is_set()
+        """Whether reads wait for the end of a short halt, a consistency check, or the first tables."""
+        return self.holding or not self._trusted.is_set() or self._awaits_tables
+
+    @property
+    def _awaits_tables(self) -> bool:
+        """Whether a new database has yet to get its initial rows, or to run its upgrades."""
+        machine = self.machine
+        if self.prepared.is_set() or machine.executor is None or not machine.is_unused:
+            return False
+        return machine.version < machine.code_version or not machine.extensions.level
 
     def check_includes(self, index: int) -> None:
         """After a linearizable barrier, raise `UsageError` if a client has seen a later index.
