@@ -3,6 +3,7 @@
 import itertools
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import oarlock
@@ -115,6 +116,17 @@ def test_credentials_are_not_shown(url):
     for text in (str(raised.value), repr(oarlock.Backups(url)), BackupStore(url).path_of("file")):
         assert "host" in text
         assert "hun" not in text
+
+
+def test_the_handshake_of_a_worker_has_no_password_but_shows_a_changed_one(tmp_path):
+    def greeting(password):
+        place = {"name": "a", "data_dir": tmp_path, "initial_cluster": "a=http://127.0.0.1:1"}
+        backups = oarlock.Backups(f"memory://me:{password}@host/x")
+        return oarlock.Replica(**place, shared=True, backups=backups)._access._start.greeting
+
+    assert b"hunter" not in msgspec.msgpack.encode(greeting("hunter"))
+    with pytest.raises(oarlock.UsageError, match="another value of backups"):
+        greeting("hunter").check(greeting("gatherer"))
 
 
 @pytest.mark.parametrize(

@@ -332,7 +332,9 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         greeting = Hello.of(
             TypeReference.of(machine.backend.machine), assembly, code_of(source_files(machine))
         )
-        self._start = Start(os.fsencode(self._directory), greeting, Program.current(), assembly.secrets)
+        self._start = Start(
+            os.fsencode(self._directory), greeting, Program.current(), assembly.secrets, assembly.backups
+        )
         self._removals: Removals = {}
         allow_at_exit(STOP_SECONDS + _RELEASE_SECONDS)
         super().__init__(Interface(machine.backend.machine), assembly.limits.request_timeout)

@@ -12,6 +12,8 @@ from oarlock.errors import UsageError
 from oarlock.host.web_servers import is_under_gunicorn
 from oarlock.library.access import ClusterView
 from oarlock.library.applied_commands import CommandBatch
+from oarlock.library.backup_store.places import shown
+from oarlock.library.backup_store.settings import Backups
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import Result
@@ -54,7 +56,13 @@ class Hello(msgspec.Struct, frozen=True):
         seconds = RuntimeLimits().request_timeout
         limits = msgspec.structs.replace(assembly.limits, request_timeout=seconds)
         secrets = None if assembly.secrets is None else assembly.secrets.public()
-        settings = msgspec.structs.replace(assembly, data_dir=None, limits=limits, secrets=secrets)
+        settings = msgspec.structs.replace(
+            assembly,
+            data_dir=None,
+            limits=limits,
+            secrets=secrets,
+            backups=_without_credentials(assembly.backups),
+        )
         return cls(machine, settings, code, imported_files() if assembly.build else {}, is_under_gunicorn())
 
     def build_with(self, files: dict[bytes, int]) -> tuple[str, int]:
@@ -85,6 +93,7 @@ class Start(msgspec.Struct, frozen=True):
     greeting: Hello
     program: Program
     secrets: Secrets | None = None
+    backups: Backups | None = None
 
 
 class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
@@ -110,6 +119,14 @@ decode_response: Callable[[bytes], object] = msgpack_decoder(Result | Failure | 
 decode_batch = msgpack_decoder(CommandBatch).decode
 decode_start = msgpack_decoder(Start).decode
 decode_greeting = msgpack_decoder(Hello).decode
+
+
+def _without_credentials(backups: Backups | None) -> Backups | None:
+    """Replace a URL's credentials by a checksum, which shows a change, but is too short to reveal them."""
+    if backups is None:
+        return None
+    location = str(backups.location)
+    return msgspec.structs.replace(backups, location=f"{shown(location)} {crc32(location.encode()) & 0xFFFF}")
 
 
 def _different_field(one: msgspec.Struct, other: msgspec.Struct) -> str:

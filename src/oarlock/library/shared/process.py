@@ -105,7 +105,9 @@ async def _run(
     try:
         if isinstance(machine, UsageError):
             raise machine
-        settings = msgspec.structs.replace(start.greeting.settings, data_dir=directory, secrets=start.secrets)
+        settings = msgspec.structs.replace(
+            start.greeting.settings, data_dir=directory, secrets=start.secrets, backups=start.backups
+        )
         files = imported_files() if settings.build else {}
         access = LocalAccess(machine, settings)
         await access.start()
