@@ -1,8 +1,8 @@
 """An order service that loses no order and takes none twice, even if its servers crash.
 
-Start three servers, each in its own terminal, from this directory::
+It needs FastAPI, uvicorn and SQLAlchemy. Start three servers, each in its own terminal, from this directory::
 
-    export GIT_SHA=$(git rev-parse HEAD)  # With it, you can deploy an edited command under load.
+    export GIT_SHA=$(git rev-parse HEAD)  # With it, new code never meets the old tables.
     export PEERS=a=http://127.0.0.1:7001,b=http://127.0.0.1:7002,c=http://127.0.0.1:7003
     MEMBER=a uvicorn app:app --port 8001 --timeout-graceful-shutdown 5
     MEMBER=b uvicorn app:app --port 8002 --timeout-graceful-shutdown 5
@@ -17,7 +17,7 @@ the number of uvicorn's workers. The service does not authenticate its customers
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from typing import Annotated
@@ -26,7 +26,7 @@ from uuid import UUID
 from fastapi import Depends, FastAPI, Header, Request
 from fastapi.responses import JSONResponse
 from fastapi.sse import EventSourceResponse, ServerSentEvent
-from shop import Books, Delivery, Deposit, Mail, NotFound, Order, Purchase, Refusal, Shop
+from shop import TIME_TO_SEND, Books, Delivery, Deposit, Mail, NotFound, Order, Purchase, Refusal, Shop
 
 import oarlock
 
@@ -39,22 +39,30 @@ def now() -> datetime:
     return datetime.now(UTC)
 
 
-async def send_mail(job: oarlock.Job[Mail]) -> None:
-    """Put your mail provider here. After a crash, a mail may be sent a second time."""
-    print(f"mail to {job.item.to}: {job.item.text}", flush=True)
+async def send_mail(mail: Mail) -> None:
+    """Put your mail provider here. After a crash, a mail may be sent a second time, with the same ID."""
+    print(f"mail to {mail.to}: {mail.text}", flush=True)
+
+
+async def empty_outbox(replica: oarlock.Replica[Shop]) -> None:
+    while await replica.query(Shop.has_mail, now()):
+        if mail := await replica.submit(Shop.claim_mail, now()):
+            async with asyncio.timeout(TIME_TO_SEND.total_seconds()):
+                await send_mail(mail)
+            await replica.submit(Shop.delete_mail, mail.id)
 
 
 async def expire_orders(replica: oarlock.Replica[Shop]) -> None:
+    while await replica.query(Shop.overdue, now()):
+        await replica.submit(Shop.expire, now())
+
+
+async def every_second(work: Callable[[], Awaitable[None]]) -> None:
     while True:
         try:
-            while await replica.query(Shop.overdue, now()):
-                await replica.submit(Shop.expire, now())
-        except oarlock.CommandFailed:
-            # This is a bug, which another attempt could make worse. Raising it would end every server.
-            log.exception("orders no longer expire")
-            return
-        except oarlock.RequestError as error:
-            log.warning("cannot expire orders now: %s", error)
+            await work()
+        except Exception:  # Raising it would end every server.
+            log.exception("background work has failed, and will be tried again")
         await asyncio.sleep(1)
 
 
@@ -81,9 +89,9 @@ async def essential_tasks() -> AsyncIterator[asyncio.TaskGroup]:
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, oarlock.Replica[Shop]]]:
-    shop, name = Shop(), os.environ["MEMBER"]
+    name = os.environ["MEMBER"]
     replica = oarlock.Replica(
-        shop,
+        Shop(),
         name=name,
         data_dir=f"data/{name}",
         initial_cluster=os.environ["PEERS"],
@@ -94,8 +102,8 @@ async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, oarlock.Replica[Shop
     async with replica, essential_tasks() as group:
         tasks = [
             group.create_task(watch_member(replica)),
-            group.create_task(replica.part(shop.mail).take(ttl=10, attempts=10).run(send_mail)),
-            group.create_task(expire_orders(replica)),
+            group.create_task(every_second(lambda: empty_outbox(replica))),
+            group.create_task(every_second(lambda: expire_orders(replica))),
             group.create_task(keep_feed(replica)),
         ]
         yield {"replica": replica}
@@ -169,7 +177,7 @@ async def refused(request: Request, error: Refusal) -> JSONResponse:
 async def failed(request: Request, error: oarlock.CommandFailed) -> JSONResponse:
     if isinstance(error.__cause__, Refusal):
         return await refused(request, error.__cause__)
-    return JSONResponse({"detail": str(error)}, 422)  # The command has run, so it must not be retried.
+    return JSONResponse({"detail": str(error)}, 422)  # The command was undone, and would fail again.
 
 
 @app.exception_handler(oarlock.RequestError)

@@ -1,14 +1,19 @@
-"""The replicated state of the order service. It knows nothing of the web, and never reads the clock."""
+"""The commands and queries of the order service. They are given the time, so that tests can choose it."""
 
-from datetime import datetime
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import datetime, timedelta
 from decimal import Decimal
-from typing import Annotated, Literal
+from typing import Annotated
 from uuid import UUID
 
 from pydantic import BaseModel, Field
+from sqlalchemy import delete, func, select
+from sqlalchemy.orm import Session
+from tables import ORDERS_BY_DUE, ArticleRow, Base, CustomerRow, MailRow, OrderRow, RequestRow, Status
 
 import oarlock
-from oarlock.batteries import Queue
+from oarlock.sqlalchemy import engine
 
 Name = Annotated[str, Field(min_length=1, max_length=100)]
 Count = Annotated[int, Field(gt=0, le=1_000_000)]
@@ -16,6 +21,8 @@ Money = Annotated[Decimal, Field(gt=0, max_digits=10, decimal_places=2)]
 
 EXPIRIES_MAX = 100
 """Commands have to be short, so one expires no more orders than this."""
+TIME_TO_SEND = timedelta(seconds=10)
+"""For at least this long, no other server sends a claimed mail."""
 
 
 class Refusal(Exception):
@@ -43,15 +50,18 @@ class Purchase(BaseModel, frozen=True):
     count: Count
 
 
-class Order(BaseModel):
+class Order(BaseModel, from_attributes=True):
     id: UUID
-    purchase: Purchase
+    customer: str
+    article: str
+    count: int
     total: Decimal
     due: datetime
-    status: Literal["unpaid", "paid", "expired"] = "unpaid"
+    status: Status
 
 
-class Mail(BaseModel):
+class Mail(BaseModel, from_attributes=True):
+    id: UUID
     to: str
     text: str
 
@@ -63,92 +73,131 @@ class Books(BaseModel):
     orders: int
 
 
-class Shop(oarlock.StateMachine):
+class Shop(oarlock.SqliteMachine, version=3):
     """Sells articles to customers, who pay from their credit. Any command can be repeated without harm."""
 
-    stock: dict[str, int]
-    prices: dict[str, Decimal]
-    credit: dict[str, Decimal]
-    revenue: Decimal
-    orders: dict[UUID, Order]
-    unpaid: dict[UUID, datetime]
-    requests: dict[UUID, Delivery | Deposit | Purchase]
+    @oarlock.upgrade(to=2)
+    def create_tables(self) -> None:
+        Base.metadata.create_all(engine(self))
 
-    def __init__(self) -> None:
-        self.stock, self.prices, self.credit, self.revenue = {}, {}, {}, Decimal(0)
-        self.orders, self.unpaid, self.requests = {}, {}, {}
-        self.mail = Queue[Mail]()
+    @oarlock.upgrade(to=3)
+    def index_due_orders(self) -> None:
+        ORDERS_BY_DUE.create(engine(self), checkfirst=True)  # A new cluster has it from `create_all`.
 
-    def _is_repeated(self, key: UUID, request: BaseModel) -> bool:
-        if self.requests.get(key, request) != request:
+    @contextmanager
+    def _session(self) -> Iterator[Session]:
+        with Session(engine(self)) as session, session.begin():
+            yield session
+
+    def _record(self, session: Session, key: UUID, request: BaseModel) -> bool:
+        """Remember a request, and return whether it is new."""
+        kind = type(request).__name__
+        if (known := session.get(RequestRow, key)) is None:
+            session.add(RequestRow(key=key, kind=kind, body=request.model_dump_json()))
+        elif known.kind != kind or request.model_validate_json(known.body) != request:
             raise Refusal(f"the key {key} belongs to another request")
-        return key in self.requests
+        return known is None
+
+    def _find(self, session: Session, order_id: UUID) -> OrderRow:
+        if (order := session.get(OrderRow, order_id)) is None:
+            raise NotFound(f"there is no order {order_id}")
+        return order
 
     @oarlock.command
     def deliver(self, key: UUID, delivery: Delivery) -> None:
-        if not self._is_repeated(key, delivery):
-            self.requests[key] = delivery
-            self.stock[delivery.article] = self.stock.get(delivery.article, 0) + delivery.count
-            self.prices[delivery.article] = delivery.price
+        with self._session() as session:
+            if self._record(session, key, delivery):
+                if (article := session.get(ArticleRow, delivery.article)) is None:
+                    session.add(article := ArticleRow(name=delivery.article, stock=0))
+                article.stock += delivery.count
+                article.price = delivery.price
 
     @oarlock.command
     def deposit(self, key: UUID, deposit: Deposit) -> None:
-        if not self._is_repeated(key, deposit):
-            self.requests[key] = deposit
-            self.credit[deposit.customer] = self.credit.get(deposit.customer, 0) + deposit.amount
+        with self._session() as session:
+            if self._record(session, key, deposit):
+                if (customer := session.get(CustomerRow, deposit.customer)) is None:
+                    session.add(customer := CustomerRow(name=deposit.customer, credit=0))
+                customer.credit += deposit.amount
 
     @oarlock.command
     def place(self, key: UUID, purchase: Purchase, due: datetime) -> Order:
         """Reserve articles until the payment is due. The key becomes the ID of the order."""
-        if self._is_repeated(key, purchase):
-            return self.orders[key]
-        if purchase.article not in self.stock:
-            raise NotFound(f"there is no article {purchase.article}")
-        if self.stock[purchase.article] < purchase.count:
-            raise Refusal(f"{purchase.article} is sold out")
-        total = self.prices[purchase.article] * purchase.count
-        self.orders[key] = Order(id=key, purchase=purchase, total=total, due=due)
-        self.requests[key], self.unpaid[key] = purchase, due
-        self.stock[purchase.article] -= purchase.count
-        return self.orders[key]
+        with self._session() as session:
+            if self._record(session, key, purchase):
+                if (article := session.get(ArticleRow, purchase.article)) is None:
+                    raise NotFound(f"there is no article {purchase.article}")
+                if article.stock < purchase.count:
+                    raise Refusal(f"{purchase.article} is sold out")
+                article.stock -= purchase.count
+                total = article.price * purchase.count
+                session.add(OrderRow(id=key, total=total, due=due, status="unpaid", **purchase.model_dump()))
+            return Order.model_validate(self._find(session, key))
 
     @oarlock.command
     def pay(self, order_id: UUID, now: datetime) -> Order:
-        order = self.order(order_id)
-        customer = order.purchase.customer
-        if order.status == "paid":
-            return order
-        if order.status == "expired" or now >= order.due:
-            raise Refusal("the order has expired")
-        if self.credit.get(customer, 0) < order.total:
-            raise Refusal(f"{customer} has too little credit")
-        self.mail.put(Mail(to=customer, text=f"Order {order_id} is paid."))  # first: the queue may be full
-        self.credit[customer] -= order.total
-        self.revenue += order.total
-        order.status = "paid"
-        del self.unpaid[order_id]
-        return order
+        with self._session() as session:
+            order = self._find(session, order_id)
+            if order.status != "paid":
+                if order.status == "expired" or now >= order.due:
+                    raise Refusal("the order has expired")
+                customer = session.get(CustomerRow, order.customer)
+                if customer is None or customer.credit < order.total:
+                    raise Refusal(f"{order.customer} has too little credit")
+                customer.credit -= order.total
+                order.status = "paid"
+                session.add(MailRow(to=order.customer, text=f"Order {order_id} is paid.", due=now))
+            return Order.model_validate(order)
 
     @oarlock.command
     def expire(self, now: datetime) -> list[Order]:
         """Return the articles of overdue orders to the stock."""
-        expired = [self.orders[order_id] for order_id in self.overdue(now)]
-        for order in expired:
-            self.stock[order.purchase.article] += order.purchase.count
-            order.status = "expired"
-            del self.unpaid[order.id]
-        return expired
+        with self._session() as session:
+            expired = [self._find(session, order_id) for order_id in self.overdue(now)]
+            for order in expired:
+                order.article_row.stock += order.count
+                order.status = "expired"
+            return [Order.model_validate(order) for order in expired]
+
+    @oarlock.command
+    def claim_mail(self, now: datetime) -> Mail | None:
+        """Hand a mail to one sender. Unless it is deleted, it is due again, later after each attempt."""
+        with self._session() as session:
+            mail = session.scalar(select(MailRow).where(MailRow.due <= now).order_by(MailRow.due).limit(1))
+            if mail is None:
+                return None
+            mail.attempts += 1
+            mail.due = now + TIME_TO_SEND * mail.attempts**2
+            return Mail.model_validate(mail)
+
+    @oarlock.command
+    def delete_mail(self, mail_id: UUID) -> None:
+        with self._session() as session:
+            session.execute(delete(MailRow).filter_by(id=mail_id))
+
+    @oarlock.query
+    def has_mail(self, now: datetime) -> bool:
+        with self._session() as session:
+            return session.scalar(select(MailRow.id).where(MailRow.due <= now).limit(1)) is not None
 
     @oarlock.query
     def overdue(self, now: datetime) -> list[UUID]:
-        return [order_id for order_id, due in self.unpaid.items() if due <= now][:EXPIRIES_MAX]
+        with self._session() as session:
+            found = select(OrderRow.id).where(OrderRow.status == "unpaid", OrderRow.due <= now)
+            return list(session.scalars(found.order_by(OrderRow.due, OrderRow.id).limit(EXPIRIES_MAX)))
 
     @oarlock.query
     def order(self, order_id: UUID) -> Order:
-        if order_id not in self.orders:
-            raise NotFound(f"there is no order {order_id}")
-        return self.orders[order_id]
+        with self._session() as session:
+            return Order.model_validate(self._find(session, order_id))
 
     @oarlock.query
     def books(self) -> Books:
-        return Books(stock=self.stock, credit=self.credit, revenue=self.revenue, orders=len(self.orders))
+        with self._session() as session:
+            revenue = session.scalar(select(func.sum(OrderRow.total)).where(OrderRow.status == "paid"))
+            return Books(
+                stock={each.name: each.stock for each in session.scalars(select(ArticleRow))},
+                credit={each.name: each.credit for each in session.scalars(select(CustomerRow))},
+                revenue=revenue or Decimal(0),
+                orders=session.scalars(select(func.count(OrderRow.id))).one(),
+            )

@@ -10,6 +10,9 @@ import app as service
 import pytest
 from fastapi.testclient import TestClient
 from shop import Delivery, Deposit, Purchase, Shop
+from tables import OrderRow
+
+from oarlock.machine import at_version
 
 TWO_OARS = {"customer": "ann", "article": "oar", "count": 2}
 
@@ -38,8 +41,8 @@ def outbox(monkeypatch):
     """The mails that were sent. It has to be requested before `client`."""
     sent = queue.Queue()
 
-    async def send_mail(job):
-        sent.put(job.item)
+    async def send_mail(mail):
+        sent.put(mail)
 
     monkeypatch.setattr(service, "send_mail", send_mail)
     return sent
@@ -77,7 +80,7 @@ def test_a_refusal_invites_no_retry_and_changes_nothing(client):
 
 
 def test_a_bug_in_a_command_invites_no_retry(client, monkeypatch):
-    monkeypatch.setattr(Shop, "_is_repeated", lambda *_: {}["typo"])
+    monkeypatch.setattr(Shop, "_record", lambda *_: {}["typo"])
     assert post(client, "/orders", TWO_OARS).status_code == 422
 
 
@@ -95,12 +98,39 @@ def test_an_order_expires_while_the_service_is_down(start, monkeypatch):
         assert client.get("/books").json()["stock"] == {"oar": 5}
 
 
+def test_a_mail_is_offered_again_until_it_is_deleted():
+    shop, now, hour = Shop(), service.now(), timedelta(hours=1)
+    shop.deliver(uuid4(), Delivery(article="oar", count=2, price="19.90"))
+    shop.deposit(uuid4(), Deposit(customer="ann", amount="50"))
+    shop.pay(shop.place(uuid4(), Purchase(**TWO_OARS), now + hour).id, now)
+    mail = shop.claim_mail(now)
+    assert shop.claim_mail(now) is None
+    assert shop.claim_mail(now + hour) == mail
+    shop.delete_mail(mail.id)
+    assert not shop.has_mail(now + 2 * hour)
+
+
+def test_the_migration_gives_an_old_shop_the_tables_of_a_new_one(monkeypatch):
+    def definitions(shop):
+        return sorted(shop.db.execute("select name, sql from sqlite_schema"))
+
+    new, old = definitions(Shop()), Shop()
+    monkeypatch.setattr(OrderRow.__table__, "indexes", set())
+    with at_version(2):
+        assert definitions(old) != new
+    old.index_due_orders()
+    assert definitions(old) == new
+
+
 def adds_up(shop):
-    deposited = sum(each.amount for each in shop.requests.values() if isinstance(each, Deposit))
-    assert sum(shop.credit.values()) + shop.revenue == deposited
-    delivered = sum(each.count for each in shop.requests.values() if isinstance(each, Delivery))
-    sold = sum(each.purchase.count for each in shop.orders.values() if each.status != "expired")
-    assert sum(shop.stock.values()) + sold == delivered
+    def requests(model):
+        rows = shop.db.execute("select body from requests where kind = ?", (model.__name__,))
+        return [model.model_validate_json(row["body"]) for row in rows]
+
+    books = shop.books()
+    assert sum(books.credit.values()) + books.revenue == sum(each.amount for each in requests(Deposit))
+    [(sold,)] = shop.db.execute("select total(count) from orders where status != 'expired'")
+    assert sum(books.stock.values()) + sold == sum(each.count for each in requests(Delivery))
 
 
 def operation(random):

@@ -60,7 +60,7 @@ def test_the_tests_of_the_example_pass(tmp_path: Path) -> None:
     briefly = f"seeds=[{seed_or(1)}], members=3, fresh_processes=False"
     file.write_text(file.read_text().replace("seeds=5", briefly))
     done = run(file)
-    assert "5 passed" in done.stdout, done.stdout + done.stderr
+    assert "7 passed" in done.stdout, done.stdout + done.stderr
 
 
 class Server:
@@ -284,6 +284,6 @@ async def test_a_server_exits_when_its_member_fails_and_recovers_at_its_restart(
                 assert server.process.returncode == 1
                 server.start()
                 await retrying
-                assert (await customers.ask("GET", "/books")).json()["credit"] == {"ann": "10"}
+                assert (await customers.ask("GET", "/books")).json()["credit"] == {"ann": "10.00"}
         finally:
             server.kill()
