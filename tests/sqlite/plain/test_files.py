@@ -216,6 +216,20 @@ def test_the_revision_of_alembic_tells_versions_with_equal_tables_apart():
         move_in(write("update alembic_version set version_num = '3c8d'"), Migrated)
 
 
+def test_the_upgrades_see_the_settings_of_the_instance():
+    class Configured(oarlock.SqliteMachine, version=2):
+        def __init__(self, sql):
+            self.sql = sql
+
+        @oarlock.upgrade(to=2)
+        def create_tables(self) -> None:
+            self.db.execute(self.sql)
+
+    restore(path := write("create table pairs (b, a)"), Configured("create table pairs (a, b)"))
+    with pytest.raises(oarlock.UsageError, match=r"cannot create its tables.*syntax error"):
+        restore(path, Configured("create nonsense"))
+
+
 def test_a_table_from_a_command_moves_in_again_but_one_from_the_shell_does_not():
     (member := Leader(Blog())).run("create table more (x)")
     path = write("insert into more values (1)", move_out(member))
