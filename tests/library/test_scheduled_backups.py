@@ -4,13 +4,16 @@ import asyncio
 import shutil
 import threading
 import time
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 import oarlock
+from oarlock.cli.replica.backups import _copy_backup
 from oarlock.library.backup_store import places
 from oarlock.library.backup_store.store import BackupStore, open_backup
+from oarlock.library.backups import write_backup
 from oarlock.library.member import backup_schedule, backup_source
 from oarlock.library.member.backup_schedule import BackupSchedule
 from oarlock.monitoring.doctor import diagnose
@@ -296,6 +299,19 @@ async def test_the_last_survivor_backs_up_what_it_has(fleet, tmp_path, monkeypat
         await fleet["a"].backup(tmp_path / "file", timeout=0.1)
     shelf.path.parent.mkdir()
     await shelf.gets(1)
+
+
+async def test_the_command_line_backs_up_a_survivor_with_a_warning(fleet, tmp_path, capsys):
+    fleet.initial = "ab"
+    await fleet.start("ab")
+    await add(fleet["a"])
+    await fleet.stop("ab")
+    async with fleet.make("a", request_timeout=0.1):
+        write = partial(write_backup, tmp_path / "file")
+        await asyncio.to_thread(_copy_backup, fleet.directory / "a", write, PATIENCE)
+    assert "has no leader" in capsys.readouterr().err
+    oarlock.replay(counter := Counter(), tmp_path / "file")
+    assert counter.value == 1
 
 
 @pytest.mark.processes

@@ -53,8 +53,8 @@ def _backup(
     """Write the state of a cluster, or of the member in DATA_DIR, to FILE.
 
     If the member is running, the backup includes every command acknowledged so far. If the member was stopped
-    cleanly, the backup includes every command that the member had applied. If FILE is -, the backup goes to
-    standard output.
+    cleanly, or has no leader, the backup includes every command that the member had applied. If FILE is -,
+    the backup goes to standard output.
 
     To take back a mistake, find its index with `oarlock inspect DATA_DIR`, and give the index before it as
     --until. This needs DATA_DIR, whose member may be running or not.
@@ -144,15 +144,28 @@ async def _fetch_backup(write: Write, timeout: float, access: RemoteAccess) -> i
     return snapshot.index
 
 
+def _request_snapshot(data_dir: Path, timeout: float) -> None:
+    from oarlock.library.member.admin_requests import send_request
+
+    try:
+        send_request(data_dir, "snapshot", timeout)
+    except OarlockError as refusal:
+        try:
+            send_request(data_dir, "salvage", timeout)
+        except OarlockError:
+            raise refusal from None
+        click.echo("Warning: this member has no leader, so other members may have later commands", err=True)
+
+
 def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
     from oarlock.library.backups import read_backup
     from oarlock.library.consistency.past import Past
     from oarlock.library.consistency.replay import newest_snapshot
-    from oarlock.library.member.admin_requests import is_running, response_to, send_request
+    from oarlock.library.member.admin_requests import is_running, response_to
 
     build = None
     if is_running(data_dir):
-        send_request(data_dir, "snapshot", timeout)
+        _request_snapshot(data_dir, timeout)
         with suppress(OarlockError):  # compat-peer: 0.7
             build = response_to(data_dir, "build", timeout)
         warn_of(data_dir, "omissions", timeout)
