@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.cli import run
 from oarlock.cli.replica.past import MemberPast
 from oarlock.library.backups import write_backup
 from oarlock.library.consistency import repeated_calls
@@ -126,8 +127,9 @@ def test_a_rehearsal_finds_a_change(data: Path, cls: Any, problem: str) -> None:
 
 
 def test_earlier_states_and_backups_need_no_commands(data: Path, tmp_path: Path) -> None:
-    last = MemberPast(data, None).back_up_latest(partial(write_backup, tmp_path / "last"))
-    MemberPast(data, None).back_up(partial(write_backup, tmp_path / "earlier"), last - 1)
+    assert run(["replica", "backup", str(data), str(tmp_path / "last")]) == 0
+    last = oarlock.replay(IndexedBank(), tmp_path / "last").index
+    assert run(["replica", "backup", str(data), str(tmp_path / "earlier"), f"--until={last - 1}"]) == 0
     sources = [(tmp_path / "last", None, 988), (tmp_path / "earlier", None, 995), (data, last - 1, 995)]
     for path, until, cents in sources:
         assert oarlock.replay(bank := IndexedBank(), path, until).version == 2

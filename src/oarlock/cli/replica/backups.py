@@ -38,7 +38,7 @@ _EXISTING = click.Path(exists=True, file_okay=False, path_type=Path)
 @click.argument("file", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
 @click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
 @click.option("--until", metavar="POINT", help="Write the state at this earlier index, marker or time.")
-@click.option("--machine", metavar="MODULE:CLASS", help="For --until: the member's class, if it is your own.")
+@click.option("--machine", metavar="MODULE:CLASS", help="For --until: your class, unless it is a database.")
 @click.option("--sqlite", is_flag=True, help="Write the tables of a SqliteMachine as a plain SQLite file.")
 @timeout_option(3600)
 def _backup(
@@ -170,7 +170,11 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
             build = response_to(data_dir, "build", timeout)
         warn_of(data_dir, "omissions", timeout)
     elif not Past(data_dir).is_all_in_snapshot():
-        raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
+        from oarlock.cli.replica.past import MemberPast
+
+        if (index := MemberPast(data_dir, None).back_up_latest(write)) is None:
+            raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
+        return index
     snapshot, chunks = read_backup(newest_snapshot(data_dir))
     write(snapshot, chunks, build)
     return snapshot.index
