@@ -42,6 +42,22 @@ class Shop(oarlock.StateMachine):
         return os.getpid()
 
 
+class SqliteShop(oarlock.SqliteMachine):
+    schema = "create table orders (id integer primary key)"
+
+    @oarlock.command
+    def order(self, seconds: float) -> None:
+        time.sleep(seconds)
+        self.db.execute("insert into orders default values")
+
+    @oarlock.query
+    def process(self) -> int:
+        return os.getpid()
+
+
+SHOPS: dict[str, Any] = {"objects": Shop, "SQLite": SqliteShop}
+
+
 def mebibytes(pid: int) -> float:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
 
@@ -52,7 +68,7 @@ async def load(handle: Any, pid: int, rate: float, cost: float, seconds: float) 
 
     async def call(arrival: float) -> None:
         try:
-            await handle.submit(Shop.order, cost)
+            await handle.submit(type(handle.machine).order, cost)
             outcome = "answered" if time.monotonic() < arrival + TIMEOUT else "late"
         except oarlock.RequestError as error:
             outcome = "in doubt" if error.outcome_unknown else "refused"
@@ -77,13 +93,14 @@ async def report(message: object) -> None:
     await asyncio.to_thread(sys.stdin.readline)
 
 
-async def take_part(options: dict[str, Any], role: str, work: tuple[float, float, float]) -> None:
+async def take_part(options: dict[str, Any], state: str, role: str, work: tuple[float, float, float]) -> None:
+    shop = SHOPS[state]
     handle: Any = (
-        oarlock.connect(Shop, [options["serve"]]) if role == "client" else oarlock.Replica(Shop(), **options)
+        oarlock.connect(shop, [options["serve"]]) if role == "client" else oarlock.Replica(shop(), **options)
     )
     async with handle:
-        await handle.within(60).submit(Shop.order, 0.0)
-        pid = await handle.query(Shop.process)
+        await handle.within(60).submit(shop.order, 0.0)
+        pid = await handle.query(shop.process)
         await report("ready")
         term, lost = 0 if role == "client" else handle.status().term, 0
         if role == "member":  # Without calls, this only measures the pauses and the memory.
@@ -99,7 +116,7 @@ async def take_part(options: dict[str, Any], role: str, work: tuple[float, float
         await report(await loading | {"lost": lost, "elections": term and handle.status().term - term})
 
 
-def measure(callers: str, factor: float, cost: float, seconds: float) -> list[dict[str, float]]:
+def measure(state: str, callers: str, factor: float, cost: float, seconds: float) -> list[dict[str, float]]:
     with (
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder,
         closing(PortReservation()) as ports,
@@ -115,7 +132,7 @@ def measure(callers: str, factor: float, cost: float, seconds: float) -> list[di
                 "serve": f"http://{HOST}:{ports.take()}",
             }
             for role in ("member", "client") if callers == "remote" else ("both",):
-                part = json.dumps([options, role, [factor / cost / 3, cost, seconds]])
+                part = json.dumps([options, state, role, [factor / cost / 3, cost, seconds]])
                 command = [sys.executable, __file__, "--part", part]
                 processes.append(
                     stack.enter_context(
@@ -133,6 +150,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     kinds = ["local", "shared", "remote"]
     parser.add_argument("--callers", nargs="+", choices=kinds, default=kinds)
+    parser.add_argument("--state", choices=SHOPS, default="objects")
     parser.add_argument("--factors", nargs="+", type=float, default=[2, 10], help="multiples of the capacity")
     parser.add_argument("--cost", type=float, default=0.005, help="the seconds that a command takes")
     parser.add_argument("--seconds", type=float, default=14)
@@ -148,7 +166,7 @@ def main() -> int:
     has_failed = False
     for callers in arguments.callers:
         for factor in arguments.factors:
-            reports = measure(callers, factor, arguments.cost, arguments.seconds)
+            reports = measure(arguments.state, callers, factor, arguments.cost, arguments.seconds)
             answered, refused, late, unknown, lost = (
                 sum(each.get(key, 0) for each in reports)
                 for key in ("answered", "refused", "late", "in doubt", "lost")

@@ -254,7 +254,6 @@ async def test_a_new_cluster_logs_its_schema_and_its_upgrades_before_any_call(
 
     monkeypatch.setattr(Features, "_await_announcements", await_announcements)
     replicas = [await cluster.start(Seeded, name, "abc") for name in "abc"]
-    await until_started(replicas)
     first, *others = await asyncio.gather(*(each.query(Till.receipts) for each in replicas))
     assert (len(first), others) == (2, [first, first])
 

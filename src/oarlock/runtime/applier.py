@@ -318,9 +318,10 @@ class Applier:
             self._applied(ready, commands, ours, began, results)
 
     def _note_pace(self, pace: ApplyPace, commands: list[Command], seconds: float) -> None:
+        on_leader = 0.0
         if self.executor is not None:
-            seconds, self.executor.logged_seconds = seconds + self.executor.logged_seconds, 0.0
-        pace.applied(len(commands), seconds, self.raft.log.commit_index - commands[-1].index)
+            on_leader, self.executor.logged_seconds = self.executor.logged_seconds, 0.0
+        pace.applied(len(commands), seconds, self.raft.log.commit_index - commands[-1].index, on_leader)
 
     def _applied(
         self, ready: Ready, commands: list[Command], ours: Ours, began: float, results: list[Any]
@@ -360,7 +361,7 @@ class Applier:
                 self._hold(ready)
             else:
                 if self.pace is not None and commands:  # They have not kept the event loop.
-                    self.pace.applied(len(commands), 0.0, 0)
+                    self._note_pace(self.pace, commands, 0.0)
                 self._applied(ready, commands, ours, began, results)
             self._process_waiting()
             self.reads.applied(self.raft.applied_index)

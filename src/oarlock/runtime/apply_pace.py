@@ -16,6 +16,8 @@ _WINDOW_SECONDS, _STRETCH_MAX = 0.1, 10.0
 """How much work a window holds, and by what factor it can grow to cover slow commits."""
 _IDLE_SHARE = 0.05
 """A full window grows while the state machine is idle for more than this share of the time."""
+_LEADER_FACTOR = 3.0
+"""Nothing is applied while a leader runs a batch and commits it, however many commands wait."""
 _COST_MIN = 1e-7
 
 
@@ -52,13 +54,15 @@ class ApplyPace:
         """Return how much the earlier measurements still count. That halves each second."""
         return float(0.5 ** max(now - self._applied_at, 0.0))
 
-    def applied(self, count: int, seconds: float, lag: int) -> None:
-        now, cost = self.clock(), min(seconds / count, _WINDOW_SECONDS)
+    def applied(self, count: int, seconds: float, lag: int, on_leader: float = 0.0) -> None:
+        """Note a slice. `on_leader` is the time for which its commands have run before they were logged."""
+        now, cost = self.clock(), min((seconds + on_leader) / count, _WINDOW_SECONDS)
         self._cost = max(cost, 0.2 * cost + 0.8 * self._cost, _COST_MIN)
         self._largest = max(count, self._largest * (weight := self._weight(now)))
         if self._stretch > 1:
             unused = weight if now - self._widened_at > _WINDOW_SECONDS * _STRETCH_MAX else 1.0
-            self._stretch = max(self._stretch * unused - _IDLE_SHARE * seconds / _WINDOW_SECONDS, 1.0)
+            excused = _IDLE_SHARE * seconds + _LEADER_FACTOR * on_leader
+            self._stretch = max(self._stretch * unused - excused / _WINDOW_SECONDS, 1.0)
         self._applied_at = now
         self._resize()
         self.on_slice(lag * self._cost)

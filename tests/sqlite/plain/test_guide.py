@@ -7,7 +7,6 @@ import sys
 import pytest
 
 from oarlock.cli import run
-from tests.polling import until
 from tests.sqlite.plain import test_files
 from tests.sqlite.plain.test_files import LaterBlog, contents, write
 from tests.test_docs import ROOT, blocks
@@ -29,8 +28,8 @@ async def test_a_file_moves_through_a_cluster(cluster, tmp_path, monkeypatch, ca
     exec(program.replace("data/", "").replace('"abc"', '"ab"'), names := {})
     await cli(f"restore blog.db c --machine blog:Blog --name c --initial-cluster {names['PEERS']}")
 
-    *_, last = await cluster.start_three(LaterBlog)
-    await until(lambda: last._adapter.version == 3)
+    # Without the third member, only the start of a restored cluster runs the upgrades.
+    _, last = [await cluster.start(LaterBlog, name, "abc") for name in "ac"]
     await last.submit(LaterBlog.run, ["delete from tags", "insert into drafts values ('new')"])
     await cli("backup a before.db --sqlite --until 1")
     assert contents("before.db") == original

@@ -68,6 +68,8 @@ class Features:
         self._machine = machine
         self._rollout = rollout
         self._restored = restored
+        self._is_restored_database = restored is not None and machine.executor is not None
+        """Whether the tables may be from a file of an earlier version, which no old member has served."""
         self._had_data = had_data
         """Whether this member has started with a log, which an earlier release may have written."""
         self._prepared = self._has_waited = False
@@ -121,7 +123,7 @@ class Features:
         # A build that is in force logs its version by itself.
         return (
             machine.version < machine.code_version
-            and machine.is_unused
+            and (machine.is_unused or self._is_restored_database)
             and not machine.extensions.tenure.build
         )
 

@@ -172,9 +172,9 @@ class Reads:
 
     @property
     def _awaits_tables(self) -> bool:
-        """Whether a new database has yet to get its initial rows, or to run its upgrades."""
+        """Whether a new or restored database has yet to get its initial rows, or to run its upgrades."""
         machine = self.machine
-        if self.prepared.is_set() or machine.executor is None or not machine.is_unused:
+        if self.prepared.is_set() or machine.executor is None:
             return False
         return machine.version < machine.code_version or not machine.extensions.level
 

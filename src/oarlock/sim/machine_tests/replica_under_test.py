@@ -57,6 +57,8 @@ def modules_of(machine: type) -> tuple[str, ...]:
 
 def failure_of_check(check: Check, adapter: MachineAdapter, machine: object) -> str:
     """Run the user's own check, and return why it fails, or ""."""
+    if adapter.backend.has_transactions and adapter.is_unused and adapter.version < adapter.code_version:
+        return ""  # The upgrades of a new cluster have yet to create its tables.
     try:
         return "it returned False" if adapter.ask(partial(check, machine)) is False else ""
     except Exception as error:

@@ -172,7 +172,10 @@ class MachineWorkload:
         self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
     ) -> None:
         replica = self._replicas[member.name]
-        if isinstance(request, Submit):
+        is_founder = self.upgrade is None or replica.is_old
+        if self._schema and is_founder and replica.adapter.version < replica.adapter.code_version:
+            answer(MemberResponse(error="a new cluster runs its upgrades before its first call"))
+        elif isinstance(request, Submit):
             tag = request.tag
             try:
                 data = replica.adapter.commands.admit(request.data, replica.adapter.version)
