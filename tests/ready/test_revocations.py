@@ -9,13 +9,16 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from oarlock import Backups
 from oarlock.library.backups import write_backup
 from oarlock.library.config_files import MemberFile, read_file
+from oarlock.library.member.backup_source import StoreSource
 from oarlock.library.members import new_member
 from oarlock.raft import Configuration, Member
 from oarlock.raft.types import Snapshot
 from oarlock.ready.files import origin_of
 from oarlock.ready.peers import update_peers
+from tests.polling import until
 from tests.ready.test_operating import PORT, Site, single, site, values, write
 
 __all__ = ["single", "site"]
@@ -83,6 +86,19 @@ def back_up(*members: Member, removed: tuple[int, ...] = ()) -> None:
     members = tuple(sorted(members, key=lambda each: each.id))
     configuration = Configuration(tuple(each.id for each in members), members=members, removed=removed)
     write_backup(Path("saved"), Snapshot(9, 2, configuration, 5), [b"state"])
+
+
+@pytest.mark.slow
+async def test_an_outdated_file_restores_no_removed_member_at_a_start(site: Site) -> None:
+    site.init("abc")
+    a, b, c = initial_members()
+    back_up(a, b, removed=(c.id,))
+    shutil.move("saved", "000001-20260302T140531Z-a-i9-s1-f0000000a.backup")
+    origin = origin_of(read_file("k/a.toml", MemberFile))
+    source = StoreSource(Backups(".", restore=True), origin, Path("k/a.data"), has_file=True)
+    async with source.watching():
+        await until(lambda: source.offer.name)
+    assert f"names c at {c.peer_urls[0]}" in source.offer.refusal
 
 
 RESTORE = "replica restore saved --config k/a.toml"

@@ -21,6 +21,7 @@ from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.library.backup_store.settings import Backups
+from oarlock.library.config_files import Credentials
 from oarlock.library.connections import secret_mismatch
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import DEFAULT_TOKEN, BootstrapArguments
@@ -212,7 +213,10 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         # The core of a derived class keeps the entries after its snapshot, so it needs them at the start.
         backend = machine.adapter.backend
         rereads = backend.can_snapshot and not backend.is_derived and backend.stage is None
-        backups = StoreSource(self.backups, origin, self.data_dir) if self.backups and self.data_dir else None
+        backups = None
+        if self.backups and self.data_dir:
+            has_file = isinstance(self.certificates.cert_file, Credentials)
+            backups = StoreSource(self.backups, origin, self.data_dir, has_file)
         environment = Environment(
             log_options=lambda: {"rereads": rereads},
             make_transport=partial(self._make_transport, ssl_server, ssl_client),

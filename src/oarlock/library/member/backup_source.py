@@ -17,7 +17,7 @@ from oarlock.library.backup_store.places import StoreFailure
 from oarlock.library.backup_store.settings import Backups
 from oarlock.library.backup_store.sites import Site
 from oarlock.library.backup_store.store import BackupStore
-from oarlock.library.identity import BootstrapArguments, initial_members
+from oarlock.library.identity import BootstrapArguments, initial_members, removed_member
 from oarlock.library.restore import restore_member
 from oarlock.node.force_new_cluster import locked
 from oarlock.node.refounding import Offer
@@ -36,7 +36,9 @@ _BY_HAND = "restore a backup of your choice with `oarlock replica restore`"
 class StoreSource:
     """Implements `oarlock.node.ports.BackupSource`."""
 
-    def __init__(self, settings: Backups, origin: BootstrapArguments, data_dir: Path) -> None:
+    def __init__(self, settings: Backups, origin: BootstrapArguments, data_dir: Path, has_file: bool) -> None:
+        self._has_file = has_file
+        """Whether this is a ready member, whose file may be older than the removal of a host."""
         self._settings = settings
         self._origin = origin
         self._data_dir = data_dir
@@ -92,6 +94,13 @@ class StoreSource:
                 f"a cluster has left backups, of which {path} is the newest. {_VOLUMES}. If all data is "
                 f"lost, set restore=True on all members, or {_BY_HAND}. For a new, empty cluster, "
                 "choose another location"
+            )
+        saved = store.content_of(newest) if self._has_file else None
+        if saved and (gone := removed_member(self._origin.members, saved.snapshot.configuration)):
+            return (
+                f"its file names {gone.name} at {gone.peer_urls[0]}, which is no member in {path}: if it was "
+                "removed, the restore would let it in again. Name the current hosts in "
+                "`oarlock replica restore --initial-cluster`"
             )
         return ""
 
