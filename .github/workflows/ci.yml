@@ -15,13 +15,19 @@ concurrency:
 
 jobs:
   test:
-    name: Python ${{ matrix.python }}
+    name: Python ${{ matrix.python }}, ${{ matrix.targets }}
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
         python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        targets: [check test package]
+        # The other tiers take long, and depend little on the version of Python.
+        include:
+          - { python: "3.11", targets: test-faults }
+          - { python: "3.11", targets: test-peers }
+          - { python: "3.11", targets: mutations test-newest }
     steps:
       - uses: actions/checkout@v7
         with:
@@ -30,8 +36,7 @@ jobs:
       - uses: ./.github/actions/prepare
         with:
           python: ${{ matrix.python }}
-      # The other tiers take long, and depend little on the version of Python.
-      - run: .ci/run ${{ matrix.python != '3.11' && 'check test package' || '' }}
+      - run: .ci/run ${{ matrix.targets }}
 
   macos:
     name: macOS
