@@ -319,6 +319,7 @@ class OutOfSpace(Busy):
 
 
 NoRoom = OutOfSpace  # compat-api: 0.1
+"""A legacy name of `OutOfSpace`."""
 
 
 class RequestTimeout(RequestError):

@@ -182,7 +182,7 @@ async def test_a_rollback_without_a_majority_ends_with_the_state_of_the_member_t
 async def test_members_serve_until_the_source_can_offer_a_snapshot_and_then_follow(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(repair, "_FOLLOW_SECONDS", 1.0)
+    monkeypatch.setattr(repair, "_ADOPTION_SECONDS", 1.0)
     with monkeypatch.context() as patch:
         stop_comparing(patch)
         await split(fleet, Counter, Doubled)
@@ -198,7 +198,7 @@ async def test_members_serve_until_the_source_can_offer_a_snapshot_and_then_foll
 async def test_members_follow_however_often_the_quarantine_has_failed(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(replica_check, "_FOLLOW_PAUSE_MAX", 0.1)
+    monkeypatch.setattr(replica_check, "_ADOPTION_PAUSE_MAX", 0.1)
     with monkeypatch.context() as patch:
         stop_comparing(patch)
         await split(fleet, Counter, Doubled)
@@ -258,7 +258,7 @@ async def stall_the_end_of_a_deployment(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
     """Make b's state the one that a and c have to take, and keep them from taking it."""
-    monkeypatch.setattr(replica_check, "_FOLLOW_PAUSE_MAX", 0.1)
+    monkeypatch.setattr(replica_check, "_ADOPTION_PAUSE_MAX", 0.1)
     with monkeypatch.context() as patch:
         stop_comparing(patch)
         await split(fleet, Counter, Gauged)

@@ -175,7 +175,7 @@ def follows(
         for each, index in enumerate(since, 1)
     }
     stated = {each: parse_sums(message.sums) for each, message in latest.items()}
-    return rules.member_to_follow(THREE, member, stated, [parse_key("|_total")], latest, added)
+    return rules.member_to_adopt_from(THREE, member, stated, [parse_key("|_total")], latest, added)
 
 
 def test_all_follow_the_member_that_has_run_the_new_code_longest() -> None:

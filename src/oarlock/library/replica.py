@@ -106,7 +106,8 @@ class Replica(ClusterHandle[M]):
             member may have it too, and then bootstraps only if all of them answer that they have no data.
         bootstrap_expect: How many members found the cluster, if none at the addresses in `join` has data.
             `join` then has to cover all members, for example as a DNS name with many addresses. It implies
-            `add_self`, and lets a learner take the place of a voter that is down for half a minute.
+            `add_self`, and lets a learner take the place of a voter that is down: five seconds after its
+            process has crashed, or thirty after its host has fallen silent.
         peer_url: Only with `join`: the URL at which the others reach this member. With `bootstrap_expect`,
             the default is this machine's address, with the port in `join`.
         add_self: Whether a member with `join` adds itself to the cluster, so that nobody has to call
@@ -169,7 +170,7 @@ class Replica(ClusterHandle[M]):
             `serve_tls` defaults to `tls`. With that default, a `token_file` makes client certificates
             optional.
 
-        token, unsafe_skip_founding_check: Older names of `cluster_token` and `unsafe_skip_bootstrap_check`.
+        token, unsafe_skip_founding_check: Legacy names of `cluster_token` and `unsafe_skip_bootstrap_check`.
 
     Raises:
         UsageError: An argument is invalid.

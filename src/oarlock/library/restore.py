@@ -44,7 +44,7 @@ def restore(
         backup: A file from `Replica.backup` or `Backups`, as a path or a URL of fsspec. It can also be the
             path of a plain SQLite file, which is only read.
         data_dir: A new or empty directory.
-        token: An older name of `cluster_token`.
+        token: A legacy name of `cluster_token`.
         machine: For a plain SQLite file, an instance of the `SqliteMachine` that has its tables.
 
     Returns:

@@ -12,6 +12,9 @@ and `parts` (nested state machines). Four packages describe themselves: `values`
 command can affect. `context` fixes the context variables with which the application's code runs.
 `direct_calls` and `fingerprints` detect bugs of the application, and `tracebacks` keeps failures from holding
 memory. `byte_commands` has what callers need of a `Machine`.
+
+These exports are legacy: `Parts`, `MachineAdapter`, `OUTSTANDING_MAX`, `Refused`, `check_method`,
+`name_of_part`, `prepare_query`, `run_query` and the `encode_` functions.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Declares a state machine: a class whose methods are marked as commands or queries.
 
-A command may change the state. Each command runs once on every member, in log order, and must be
-deterministic: the same state and arguments always produce the same result. A command must not depend on
-randomness, set iteration order, or any clock but `oarlock.now`. A query runs on one member and must not
-change the state.
+A command may change the state. With objects, each command runs once on every member, in log order, and must
+be deterministic: the same state and arguments always produce the same result. It must not depend on
+randomness, set iteration order, or any clock but `oarlock.now`. On SQLite, only the leader runs a command,
+which may use all of these. A query runs on one member and must not change the state.
 """
 
 from __future__ import annotations
@@ -101,8 +101,8 @@ def command(
 ) -> Function | Callable[[Function], Function]:
     """Mark a method as a command, which may change the state and is replicated.
 
-    If the method raises, the caller gets `CommandFailed`. State changes that a command made before it raised
-    are not rolled back, so validate first and mutate afterwards.
+    If the method raises, the caller gets `CommandFailed`. On SQLite, the command is then undone. Changes to
+    objects are not rolled back, so validate first and mutate afterwards.
 
     The log stores commands by name and arguments by position, so add new parameters only at the end, with a
     default.
@@ -129,9 +129,9 @@ def command(
 def upgrade(to: int) -> Callable[[Function], Function]:
     """Mark a method that migrates the state when the cluster switches to the version `to`.
 
-    The method takes no arguments and runs once on every member, at the same log index. Upgrades also run in a
-    new cluster, which starts at version 1. If an upgrade raises, the members stop applying entries until the
-    code is fixed.
+    The method takes no arguments and takes effect once, at the same log index on all members. Upgrades also
+    run in a new cluster, which starts at version 1. On SQLite or with a `build`, an upgrade that raises
+    changes nothing. Otherwise, the members stop applying entries until the code is fixed.
     """
     if check_version(to, "@oarlock.upgrade(to=…)") == 1:
         raise UsageError("@oarlock.upgrade(to=1) would never run, because every cluster starts at version 1")

@@ -94,6 +94,7 @@ class RecoveredMember(msgspec.Struct, frozen=True):
 
 
 Survivor = RecoveredMember  # compat-api: 0.1
+"""A legacy name of `RecoveredMember`."""
 
 
 def recover(

@@ -34,7 +34,7 @@ def may_pass_vote(runtime: Runtime, expected: int) -> bool:
     """Return whether `pass_vote_on` would have work to do for a member with this `bootstrap_expect`."""
     configuration = runtime.configuration
     if not _votes(runtime):
-        return _is_on_offer(runtime)
+        return _may_be_promoted_soon(runtime)
     has_spare = len(configuration.voters) > expected
     return has_spare or _is_changing(runtime) or any(map(runtime.may_be_running, configuration.learners))
 
@@ -54,7 +54,7 @@ async def _take_step(runtime: Runtime, locator: Locator) -> bool:
     if runtime.failed.done() or runtime.removed.done():
         return False
     if not _votes(runtime):
-        return _is_on_offer(runtime) and _may_have_majority(runtime)
+        return _may_be_promoted_soon(runtime) and _may_have_majority(runtime)
     found, silent = await locator.ask_members(runtime.others)
     configuration = runtime.configuration
     undecided = silent + [each.member.id for each in found if each.may_stay]
@@ -90,7 +90,7 @@ def _is_changing(runtime: Runtime) -> bool:
     return runtime.configuration.joint or runtime.node_id not in runtime.configuration.voters
 
 
-def _is_on_offer(runtime: Runtime) -> bool:
+def _may_be_promoted_soon(runtime: Runtime) -> bool:
     return asyncio.get_running_loop().time() < runtime.departure.offered_until
 
 

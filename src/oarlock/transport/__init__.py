@@ -2,6 +2,8 @@
 
 Both transports pass `oarlock.testing.transport_suite`. Neither transport guarantees delivery: Raft tolerates
 lost messages, and a queue for an unreachable peer would only deliver stale messages.
+
+The exports `Founding`, `ask_to_join` and `invitation_for` are legacy.
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ class BuildGate:
     """Follows the tenures in one member's log. Implements `oarlock.runtime.gate.Gate`.
 
     Args:
-        may_refuse_replay: Returns whether the member's state comes from a replay that may yet be refused.
+        is_replay_unconfirmed: Returns whether the state comes from a replay that may yet be refused.
         last_recorded: Returns the index up to which a replay is compared with what this member has recorded.
 
     Attributes:
@@ -59,11 +59,11 @@ class BuildGate:
         self,
         adapter: MachineAdapter,
         identity: BuildIdentity,
-        may_refuse_replay: Callable[[], bool],
+        is_replay_unconfirmed: Callable[[], bool],
         last_recorded: Callable[[], int],
     ) -> None:
         self._adapter = adapter
-        self._may_refuse_replay = may_refuse_replay
+        self._is_replay_unconfirmed = is_replay_unconfirmed
         self._last_recorded = last_recorded
         self.own, self._checksums = identity
         self.commands = tuple(sorted(self._checksums.values()))
@@ -104,7 +104,7 @@ class BuildGate:
         # A member that loaded a snapshot from before the first build could not tell that its cluster is new,
         # and would not let commands wait for that build.
         is_too_early = bool(self.own.name) and not self.tenure.number and self._adapter.is_unused
-        return self.has_own_state and not is_too_early and not self._may_refuse_replay()
+        return self.has_own_state and not is_too_early and not self._is_replay_unconfirmed()
 
     @property
     def has_own_state(self) -> bool:

@@ -90,7 +90,7 @@ class CheckedMachine:
         self.adapter = adapter
         self.code = identify(adapter)
         identity = identify_build(build or "", adapter, self.code)
-        self.gate = BuildGate(adapter, identity, self._may_refuse_replay, self._last_recorded)
+        self.gate = BuildGate(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
         if build is not None:
             adapter.may_execute = self.gate.may_execute
         self.executor = adapter.executor
@@ -317,13 +317,13 @@ class CheckedMachine:
             raise OarlockError("another build is in force, whose snapshots this member fetches instead")
         if self._is_suspect() or self._is_verifying:
             raise CaptureFailed("this member's state is being verified")
-        if self._may_refuse_replay():
+        if self._is_replay_unconfirmed():
             # The snapshot would replace the log, from which the previous code can still rebuild the state.
             raise OarlockError(f"the replay is only verified at index {self.replay.last}")
         if not self.gate.may_snapshot:
             raise OarlockError("the cluster has not logged its first build yet")
 
-    def _may_refuse_replay(self) -> bool:
+    def _is_replay_unconfirmed(self) -> bool:
         if self.applied_index >= self.replay.last:
             return False
         # A leader may need to send an empty member a snapshot before it can commit the rest of its replay.

@@ -78,7 +78,7 @@ class DeploymentWatch:
         await self.save()
 
     def observe(self) -> Deployed:
-        """Take note of the members' code and of the commands that have run, and return the conclusion."""
+        """Note the members' code and the commands that have run, and return whether states may differ."""
         adapter, codes = self._machine.adapter, self._peers.codes()
         has_changed = any(self._codes.get(member, code) != code for member, code in codes.items())
         if not codes.items() <= self._codes.items():
@@ -98,7 +98,7 @@ class DeploymentWatch:
             self._codes = {each: self._codes[each] for each in self._peers.codes() if each in self._codes}
 
     async def save(self) -> None:
-        """Call `observe`, and store the conclusion if it has changed."""
+        """Call `observe`, and store its result if it has changed."""
         deployed = self.observe()
         record = None
         if deployed.is_unsettled:

@@ -38,8 +38,8 @@ KEPT_MAX = 10
 A member that diverges this often has a persistent fault, or an edit that the majority lacks.
 """
 _RETRY_SECONDS = 2.0
-_FOLLOW_SECONDS, _FOLLOW_SECONDS_MAX = 6.0, 300.0
-"""How long `follow` waits for a member to offer a snapshot: at first, and after a slow trial."""
+_ADOPTION_SECONDS, _ADOPTION_SECONDS_MAX = 6.0, 300.0
+"""How long `adopt_state_of` waits for a member to offer a snapshot: at first, and after a slow trial."""
 _POLL_SECONDS = 0.05
 
 
@@ -116,7 +116,7 @@ class Repair:
             else:
                 await asyncio.sleep(_POLL_SECONDS)
 
-    async def follow(self, source: NodeId) -> bool:
+    async def adopt_state_of(self, source: NodeId) -> bool:
         """Take the state of a member that has run the new code longer. Return False if the own one stays."""
         runtime, clock = self._runtime, asyncio.get_running_loop().time
         name, loaded_at = member_name(runtime.raft, source), self._machine.replaced_at
@@ -126,7 +126,7 @@ class Repair:
         self._offers.clear()
         try:
             saved = await self._quarantine()
-            deadline = clock() + min(_FOLLOW_SECONDS + 2 * trial_seconds, _FOLLOW_SECONDS_MAX)
+            deadline = clock() + min(_ADOPTION_SECONDS + 2 * trial_seconds, _ADOPTION_SECONDS_MAX)
             while runtime.halted is why and clock() < deadline:
                 await self.fetch_from(source, runtime.applied_index)
         except (OarlockError, OSError) as error:
@@ -145,7 +145,7 @@ class Repair:
     def can_provide(self, source: NodeId) -> bool:
         """Return whether a member has offered a snapshot on trial, and ask for one if it has not.
 
-        This member goes on serving meanwhile, and learns how long `follow` will have to wait.
+        This member goes on serving meanwhile, and learns how long `adopt_state_of` will have to wait.
         """
         if self._trial is None or self._trial.source != source:
             self._trial = _Trial(source, self._runtime.applied_index, asyncio.get_running_loop().time())

@@ -14,7 +14,7 @@ and continue.
 Members may run different code. They compare the attributes that both have
 (`oarlock.machine.snapshots.state_sums`). A deployment that adds an attribute or changes a command leaves no
 majority, because each member has run the new code since its own restart. If that explains a difference, they
-follow the member that has run it longest.
+adopt the state of the member that has run it longest.
 """
 
 from __future__ import annotations
@@ -88,8 +88,8 @@ _SUMMING_GRACE = 300.0
 """Seconds by which unfinished checksums, whose cost is not known yet, can prolong a suspicion."""
 _SUSPECT_INTERVALS = 4
 """Number of check intervals for which a peer counts as suspect after it has said so."""
-_FOLLOW_PAUSE_MAX = 30.0
-"""The pause after a failed attempt to follow another member doubles up to this many seconds."""
+_ADOPTION_PAUSE_MAX = 30.0
+"""The pause after a failed attempt to adopt a peer's state doubles up to this many seconds."""
 _KEPT = 8
 """How many recent checksums are kept: messages per member for results, and log indexes for the state."""
 _REPORTS_MAX = 20
@@ -122,7 +122,7 @@ class ReplicaCheck:
 
     Args:
         trusted: This check clears the event while the state is suspect or wrong, and must not be read.
-        holding: Holds requests back while this member follows another. A majority may follow at once.
+        holding: Holds requests back while this member adopts a state. A majority may do so at once.
         cpu_time: The clock that measures what the checksums cost.
 
     Attributes:
@@ -186,12 +186,12 @@ class ReplicaCheck:
         """The time until which this member's state counts as the one that ends a deployment."""
         self._sources: list[NodeId] = []
         """The members whose state is to replace this member's. Empty unless that has been decided."""
-        self._follows = False
+        self._adopts = False
         """Whether `_sources` is no majority, but has run the new code for longer than this member."""
-        self._follow_pause = 0.0
-        """The pause after the latest attempt to follow another member; 0 unless that has failed."""
-        self._follow_after = -math.inf
-        """When this member may try again to follow another."""
+        self._adoption_pause = 0.0
+        """The pause after the latest attempt to adopt a peer's state; 0 unless that has failed."""
+        self._adopt_after = -math.inf
+        """When this member may try again to adopt a peer's state."""
         self._awake = asyncio.Event()
         self._latest_mismatch = ""
         self._logged: set[str] = set()
@@ -238,7 +238,7 @@ class ReplicaCheck:
     def _conclude(self, suspicion: _Suspicion) -> None:
         """End a suspicion that no comparison of the state has cleared in time."""
         if not all(map(self._is_suspect, suspicion.majority)):
-            self._sources, self._follows = suspicion.majority, False
+            self._sources, self._adopts = suspicion.majority, False
         elif not self._sources:
             # Each member was outvoted in some result. If all halted, they would wait for each other.
             self._trust()
@@ -254,28 +254,28 @@ class ReplicaCheck:
 
     async def _get_repaired(self) -> None:
         self._mark(wrong=True)
-        if self._follows:
-            await self._follow(self._sources[0])
+        if self._adopts:
+            await self._adopt_state_of(self._sources[0])
         else:
             sources = partial(self._current_sources, self._sources)
             await self._repair.replace_state(self._latest_mismatch, sources)
-        self._sources, self._follows = [], False
+        self._sources, self._adopts = [], False
         self._states.clear()
         self._trust()
         if self._runtime.halted is None:
             self._mark(wrong=False)
 
-    async def _follow(self, source: NodeId) -> None:
+    async def _adopt_state_of(self, source: NodeId) -> None:
         began, codes = self._clock(), self._peers.codes()
         async with self._holding():
-            has_followed = self._runtime.halted is None and await self._repair.follow(source)
+            has_adopted = self._runtime.halted is None and await self._repair.adopt_state_of(source)
         self._end_rollout()  # The next attempt waits for the end of the deployment.
-        self._follow_pause = (
-            0.0 if has_followed else min(2 * self._follow_pause or INTERVAL, _FOLLOW_PAUSE_MAX)
+        self._adoption_pause = (
+            0.0 if has_adopted else min(2 * self._adoption_pause or INTERVAL, _ADOPTION_PAUSE_MAX)
         )
         # Between two attempts, the member serves for longer than its requests have had to wait.
-        self._follow_after = self._clock() + self._follow_pause + (self._clock() - began)
-        if has_followed and codes == self._peers.codes():
+        self._adopt_after = self._clock() + self._adoption_pause + (self._clock() - began)
+        if has_adopted and codes == self._peers.codes():
             self._deployment.settle(self._machine.applied_index)
 
     def _send(self, message: Message) -> None:
@@ -514,7 +514,7 @@ class ReplicaCheck:
         if found.mismatch is not None:
             self._report(self._commands_since_equal(index), index, found.mismatch, keys=found.differing)
         if found.verdict is Verdict.WRONG:
-            self._replace_from(found.sources, follows=False)
+            self._replace_from(found.sources, adopts=False)
         elif found.verdict is Verdict.DISPUTED and self._machine.snapshots_enabled:
             self._settle_dispute(stated, found.differing)
         elif found.verdict is Verdict.RIGHT and not self._sources:
@@ -523,15 +523,15 @@ class ReplicaCheck:
                 self._note_equal(index, stated)
 
     def _settle_dispute(self, stated: Mapping[NodeId, ParsedSums], differing: Sequence[SumKey]) -> None:
-        """Follow another member, or prepare to be followed, if a deployment has left no majority."""
+        """Adopt a peer's state, or prepare to offer this one, if a deployment has left no majority."""
         configuration, own = self._runtime.configuration, self._runtime.node_id
         latest = {each: self._latest_of[each] for each in stated}
-        if (eldest := self._member_to_follow(stated, differing, latest)) is not None:
-            self._replace_from([eldest], follows=True)
+        if (eldest := self._member_to_adopt_from(stated, differing, latest)) is not None:
+            self._replace_from([eldest], adopts=True)
         elif not self._sources and rules.has_final_state(configuration, own, stated, differing, latest):
             self._note_final()
 
-    def _member_to_follow(
+    def _member_to_adopt_from(
         self,
         stated: Mapping[NodeId, ParsedSums],
         differing: Sequence[SumKey],
@@ -539,11 +539,13 @@ class ReplicaCheck:
     ) -> NodeId | None:
         configuration, own = self._runtime.configuration, self._runtime.node_id
         if not rules.is_deployment_finished(configuration, own, latest):
-            return rules.member_to_follow(configuration, own, stated, differing, latest, self._machine.added)
+            return rules.member_to_adopt_from(
+                configuration, own, stated, differing, latest, self._machine.added
+            )
         source = rules.final_source(configuration, own, stated, differing, latest)
-        if source is None or not self._follow_pause:
+        if source is None or not self._adoption_pause:
             return source
-        return source if self._clock() >= self._follow_after and self._repair.can_provide(source) else None
+        return source if self._clock() >= self._adopt_after and self._repair.can_provide(source) else None
 
     def _note_final(self) -> None:
         """Keep this member free of suspicion, because the others are about to take its state.
@@ -580,9 +582,9 @@ class ReplicaCheck:
         """Note that the latest deployment cannot explain a later difference."""
         self._machine.added, self._checked.new_logic = frozenset(), []
 
-    def _replace_from(self, sources: list[NodeId], *, follows: bool) -> None:
+    def _replace_from(self, sources: list[NodeId], *, adopts: bool) -> None:
         """Hold queries back, and have `run` replace this member's state."""
-        self._sources, self._follows = sources, follows
+        self._sources, self._adopts = sources, adopts
         self._final_until = -math.inf
         self._distrust()
         self._awake.set()

@@ -262,7 +262,7 @@ def has_final_state(
     return False
 
 
-def member_to_follow(
+def member_to_adopt_from(
     configuration: Configuration,
     member: NodeId,
     stated: Mapping[NodeId, ParsedSums],

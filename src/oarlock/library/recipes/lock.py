@@ -260,3 +260,4 @@ class Lock(Lease):
 
 
 ReplicaLock = Lock
+"""What `lock` and `semaphore` return. `oarlock.Lock` is its legacy name."""

@@ -111,6 +111,7 @@ class Watch(Generic[R]):
 
 
 QueryWatch = Watch
+"""What `watch` returns. `oarlock.Watch` is its legacy name."""
 
 
 async def pause_after(error: RequestError) -> None:

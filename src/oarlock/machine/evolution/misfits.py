@@ -49,7 +49,7 @@ def misread_numbers(tree: Tree, plain: Any, again: bytes) -> list[Loss]:
     for place, inner, value in _values_in(tree, plain):
         is_rounded = type(value) is int and float(value) != value and encode_value(float(value)) in again
         if is_rounded or (place.converter is Converter.NONE and number_in(value) is not None):
-            with suppress(Exception):  # What is rejected is not misread.
+            with suppress(Exception):  # A value that fails validation is not converted.
                 found += [each for each in _losses_by_type(place, inner, value) if each.problem]
     return found
 
