@@ -86,7 +86,7 @@ def try_library(python: Path, directory: Path) -> None:
                 place.mkdir()
                 (place / "program.py").write_text(code)
                 run(python, "program.py", cwd=place)
-    counter, test, _ = programs("README.md")
+    counter, test, *_ = programs("README.md")
     (directory / "counter.py").write_text(counter)
     (directory / "test_counter.py").write_text(test.replace("seeds=20", "seeds=1"))
     run(python, "-m", "pytest", "-q", "test_counter.py", cwd=directory)

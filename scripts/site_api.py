@@ -28,6 +28,16 @@ def public_modules() -> list[str]:
     return re.findall(r"`(oarlock[\w.]*)`", " ".join(cells))
 
 
+def entries_by_task(exported: list[str]) -> Iterator[str]:
+    """Yield the sections of the first page: one for each row of the table of tasks, and the legacy names."""
+    rows = INDEX.read_text().partition("| task | names |")[2].partition("\n\n")[0]
+    tasks = {task: re.findall(r"`(\w+)`", names) for task, names in re.findall(r"\| (.*) \| (.*) \|", rows)}
+    tasks["Legacy names"] = sorted(set(exported).difference(*tasks.values()))
+    for task, names in tasks.items():
+        yield f"## {task}\n"
+        yield from (f"::: oarlock.{name}\n    options: {{heading_level: 3}}\n" for name in names)
+
+
 def pages() -> dict[str, str]:
     """Return the Markdown of each public module's page, by module name."""
     package = griffe.load("oarlock", search_paths=[ROOT / "src"])
@@ -39,7 +49,10 @@ def pages() -> dict[str, str]:
         ]
         exported = [member for member in exported if not COMPATIBILITY_ONLY.fullmatch(f"{name}.{member}")]
         overview = f"::: {name}\n    options: {{members: false, heading_level: 1}}\n"
-        entries = [f"::: {name}.{member}\n" for member in sorted(exported, key=str.lower)]
+        if name == "oarlock":
+            entries = list(entries_by_task(exported))
+        else:
+            entries = [f"::: {name}.{member}\n" for member in sorted(exported, key=str.lower)]
         result[name] = "\n".join([f"---\ntitle: {name}\n---\n", overview, *entries])
     return result
 
@@ -52,12 +65,15 @@ class AsUsed(griffe.Extension):
         for each in objects:
             each.labels -= {"class-attribute", "instance-attribute", "module-attribute"}  # noise in headings
             if each.docstring:
-                each.docstring.value = markdown_of(each.docstring.value)
+                each.docstring.value = markdown_of(each.docstring.value.partition("PYTEST_DONT_REWRITE")[0])
         for each in objects:
             if each.is_class and each.path.startswith("oarlock.sync."):
                 add_derived_methods(each)
         for name in public_modules():
             add_lazy_exports(pkg.modules_collection[name])
+        # These two classes are defined under their legacy names, but belong under the recommended ones.
+        for legacy, name in (("Lock", "ReplicaLock"), ("Watch", "QueryWatch")):
+            pkg.members[name] = griffe.Alias(name, pkg[legacy].target_path, parent=pkg)
 
 
 def descendants(parent: griffe.Object) -> Iterator[griffe.Object]:

@@ -10,6 +10,7 @@ import os
 import re
 import runpy
 import signal
+import sqlite3
 import subprocess
 import sys
 import textwrap
@@ -161,8 +162,25 @@ def test_the_reference_names_everything_that_the_library_provides() -> None:
     text = "".join((ROOT / f"docs/reference/{page}.md").read_text() for page in ("library", "errors"))
     parameters = set(inspect.signature(oarlock.Replica).parameters)
     methods = {method for method in dir(oarlock.Replica) if not method.startswith("_")}
+    text += (ROOT / "docs/reference/public-api.md").read_text().partition("## Legacy")[2]
     for word in {*oarlock.__all__, *parameters, *methods} - {"__version__"}:
         assert re.search(rf"\b{word}\b", text), f"not in docs/reference: {word}"
+
+
+def test_each_name_of_the_library_has_one_task_or_is_legacy() -> None:
+    page = (ROOT / "docs/reference/public-api.md").read_text()
+    tasks = page.partition("| task | names |")[2].partition("\n\n")[0]
+    legacy = "".join(re.findall(r"^\| (.*) \| `oarlock` \|", page, re.MULTILINE))
+    assert sorted(re.findall(r"`(\w+)`", tasks + legacy)) == sorted(oarlock.__all__)
+
+
+def test_the_class_on_sqlite_in_the_readme_sells_all_seats_or_none() -> None:
+    exec(blocks(ROOT / "README.md", "python")[2], names := {"__name__": __name__})
+    tickets = names["Tickets"]()
+    assert tickets.buy(["A1", "A2"]) != tickets.buy(["B1"])
+    with pytest.raises(sqlite3.IntegrityError):
+        tickets.buy(["A3", "A2"])
+    assert tickets.sold() == ["A1", "A2", "B1"]
 
 
 @pytest.mark.promise
@@ -208,7 +226,7 @@ def test_the_examples_in_the_tls_guide_work(tmp_path: Path) -> None:
 @pytest.mark.processes
 @pytest.mark.promise
 def test_the_example_tests_in_the_readme_and_the_guide_pass(tmp_path: Path) -> None:
-    counter, readme, _ = blocks(ROOT / "README.md", "python")
+    counter, readme, *_ = blocks(ROOT / "README.md", "python")
     (tmp_path / "counter.py").write_text(counter)
     guide = blocks(ROOT / "docs/guide/library/test-your-state-machine.md", "python")[0]
     for name, test, quick in (

@@ -21,12 +21,14 @@ TUTORIAL = "examples/test_tutorial.py"
 OTHER_LIBRARY = "examples/test_other_libraries.py"
 
 RUN_BY = {
-    "README.md": [TUTORIAL, DOCS, DOCS],
+    "README.md": [TUTORIAL, DOCS, DOCS, DOCS],
+    "docs/application.md": ["examples/test_application.py"] * 4,
     "docs/replicate.md": [TUTORIAL],
     "docs/start.md": ["ready/test_tutorial.py"] * 2,
     "docs/guide/check-a-history.md": [DOCS],
     "docs/guide/health.md": [OPERATIONS],
     "docs/guide/metrics.md": [OPERATIONS],
+    "docs/guide/production.md": ["examples/test_application.py"],
     "docs/guide/recover.md": ["library/test_recovering.py"],
     "docs/guide/library/batteries.md": [DOCS] * 2,
     "docs/guide/library/celery.md": [OPERATIONS] * 2,
