@@ -1,4 +1,4 @@
-"""The tutorial "Take an application to production", and the member of "Before production", work as shown."""
+"""The tutorial "Take an application to production" works as shown, and so do the members that it leads to."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import contextlib
 import os
 import re
 import runpy
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -17,7 +16,8 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter
 from oarlock.server.processes import HOST, PortReservation
-from tests.polling import PATIENCE, insist
+from tests.fork_server import ALSO_PRELOAD
+from tests.polling import PATIENCE, insist, until
 from tests.test_docs import ROOT, blocks
 
 pytestmark = pytest.mark.processes
@@ -33,11 +33,12 @@ class Shell:
         self.addresses = {f"127.0.0.1:{port}": f"{HOST}:{ports.take()}" for port in shown}
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
 
-    def _bash(self, script: str) -> list[str]:
-        return ["bash", "-ec", re.sub(r"127\.0\.0\.1:\d+", lambda shown: self.addresses[shown[0]], script)]
+    def _with_free_ports(self, text: str) -> str:
+        return re.sub(r"127\.0\.0\.1:\d+", lambda shown: self.addresses[shown[0]], text)
 
     def run(self, script: str) -> str:
-        done = subprocess.run(self._bash(script), capture_output=True, text=True, timeout=2 * PATIENCE)
+        command = ["bash", "-ec", self._with_free_ports(script)]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
@@ -50,31 +51,35 @@ class Shell:
         insist(claims)
 
     def start(self, name: str, line: str) -> None:
-        self.servers[name] = subprocess.Popen(self._bash(f". ./settings; exec env {line}"), process_group=0)
+        """Start gunicorn without a shell, so that it can be forked."""
+        variables, _, arguments = self._with_free_ports(line).partition("gunicorn")
+        settings = dict(re.findall(r"(\w+)=(\S+)", Path("settings").read_text() + variables))
+        options = ["--timeout=120", "--graceful-timeout=120", "--no-control-socket"]
+        command = [sys.executable, "-m", "gunicorn", *options, *arguments.split()]
+        self.servers[name] = subprocess.Popen(command, env=os.environ | settings)
 
     def until_healthy(self, name: str) -> None:
         self.expect(f"curl --fail 127.0.0.1:{8001 + 'abc'.index(name)}/health > /dev/null", "")
 
     def stop(self, names: str) -> None:
-        """Press Ctrl-C in the terminals of these members."""
         for name in names:
-            os.killpg(self.servers[name].pid, signal.SIGINT)
+            self.servers[name].terminate()
         for name in names:
             self.servers.pop(name).wait(PATIENCE)
 
 
 @pytest.fixture
-def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
+def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fork_programs: None) -> Iterator[Shell]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
-    monkeypatch.setenv("GUNICORN_CMD_ARGS", "--timeout 120 --no-control-socket")
+    monkeypatch.setenv(ALSO_PRELOAD, "flask gunicorn.app.wsgiapp oarlock.sync.replica oarlock.sqlite.machine")
     monkeypatch.setenv("no_proxy", "*")
     with contextlib.closing(PortReservation()) as ports:
         shell = Shell(ports)
         try:
             yield shell
         finally:
-            shell.stop("".join(name for name, server in shell.servers.items() if server.poll() is None))
+            shell.stop("".join(shell.servers))
 
 
 @pytest.mark.peers
@@ -96,9 +101,9 @@ def test_a_file_moves_in_is_migrated_and_returns_from_a_backup(shell: Shell) -> 
 
     Path("notes.py").write_text(later_notes)
     lines = {name: line.replace("BUILD=1", "BUILD=2") for name, line in lines.items()}
-    for name, line in lines.items():
+    for name in "ab":  # A majority is enough for the upgrade. Member c gets its new build below.
         shell.stop(name)
-        shell.start(name, line)
+        shell.start(name, lines[name])
         shell.until_healthy(name)
     shell.expect(later_calls, later_answers)
 
@@ -113,6 +118,8 @@ def test_a_file_moves_in_is_migrated_and_returns_from_a_backup(shell: Shell) -> 
     shell.run(lose_disks)
     for name, line in lines.items():
         shell.start(name, line)
+    for name in lines:
+        shell.until_healthy(name)
     shell.expect("curl 127.0.0.1:8003/notes", later_answers.removeprefix("saved\n"))
 
 
@@ -130,7 +137,21 @@ def test_the_member_for_production_serves_and_backs_itself_up(
         monkeypatch.setenv("GIT_SHA", "1")
         monkeypatch.setenv("BACKUPS", str(tmp_path / "backups"))
         program = program.replace("7201", f'"http://{HOST}:{ports.take()}"')
+        program = program.replace("shared=True", "shared=False")  # The tutorial covers that costly setting.
         exec(program.replace("/var/lib", str(tmp_path)), names := {"Shop": Counter[str]})
         with contextlib.closing(names["replica"]) as replica:
             assert replica.within(PATIENCE).submit(Counter.add, "visits") == 1
             insist(is_backed_up)
+
+
+async def test_the_member_in_the_guide_to_backups_writes_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    [program] = blocks(ROOT / "docs/guide/backup.md", "python")
+    with contextlib.closing(PortReservation()) as ports:
+        names = {"oarlock": oarlock, "Shop": Counter[str], "peers": f"a=http://{HOST}:{ports.take()}"}
+        exec(re.sub(r's3://[^"]*', "backups", program), names)
+        async with names["replica"] as replica:
+            await replica.within(PATIENCE).submit(Counter.add, "visits")
+            await until(lambda: list(tmp_path.glob("backups/*.backup")))

@@ -25,6 +25,7 @@ RUN_BY = {
     "docs/application.md": ["examples/test_application.py"] * 4,
     "docs/replicate.md": [TUTORIAL],
     "docs/start.md": ["ready/test_tutorial.py"] * 2,
+    "docs/guide/backup.md": ["examples/test_application.py"],
     "docs/guide/check-a-history.md": [DOCS],
     "docs/guide/health.md": [OPERATIONS],
     "docs/guide/metrics.md": [OPERATIONS],
