@@ -29,6 +29,7 @@ class Search(SharingScript):
         "savepoint a",
         "pragma table_info(parents)",
         "pragma foreign_keys = on",
+        "pragma user_version = 1",
         "select * from pragma_index_list('parents')",
         "create virtual table t using fts5(a)",
     ],
@@ -40,6 +41,21 @@ def test_an_old_entry_is_refused_what_is_allowed_today(sql: str) -> None:
     Leader(Script()).run(sql)
     with pytest.raises(CommandFailed, match="are not allowed"):
         Member(Cached()).run(sql)
+
+
+@pytest.mark.parametrize("name", ["user_version", 'main."APPLICATION_ID"'])
+def test_the_numbers_of_the_application_are_a_part_of_the_state(name: str) -> None:
+    leader = Leader(SharingScript())
+    before = leader.sums()
+    leader.run(f"pragma {name} = 4", f"pragma {name}(5);")
+    with pytest.raises(CommandFailed):
+        leader.run(f"pragma {name} = 6", "fail")
+    with pytest.raises(UsageError, match="only a command"):
+        leader.machine.select(f"pragma {name} = 7")
+    follower = Follower(SharingScript()).follow(leader)
+    for each in (leader, follower, Leader(SharingScript()).load(leader.snapshot())):
+        assert each.machine.select(f"pragma {name}") == [[5]]
+        assert each.sums() == leader.sums() != before
 
 
 def test_savepoints_have_the_syntax_of_sqlite() -> None:
@@ -60,6 +76,7 @@ def test_savepoints_have_the_syntax_of_sqlite() -> None:
         ("rollback transaction named to command", "plain name"),
         ("insert into notes select name, 1 from pragma_table_list", "read them first"),
         ("insert into notes select 'a', data_version from pragma_data_version", "differs between members"),
+        ("pragma temp.user_version = 1", "not allowed"),
         ("delete from main.texts_data", "belongs to FTS5"),
         ("create view v as select * from texts_idx", "belongs to FTS5"),
         ("create virtual table oarlock.t using fts5(a)", "your own tables"),

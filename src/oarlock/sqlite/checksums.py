@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from zlib import crc32
 
 from oarlock.machine.snapshots.state_sums import StateSums
-from oarlock.sqlite.schema import Table, quoted, tables_of
+from oarlock.sqlite.schema import OWN_NUMBERS, Table, quoted, tables_of
 
 _STEP_VALUES, _VALUE_BYTES = 10_000, 1000
 """How many values one step joins, and from which size a value is replaced by its checksum."""
@@ -29,6 +29,9 @@ def add_checksums(copy: sqlite3.Connection, sums: StateSums) -> Iterator[None]:
     tables = tables_of(copy.execute)
     objects = sorted(copy.execute("select type, name, tbl_name from sqlite_schema"))
     sums[":tables"] = crc32(ascii((objects, [each.columns for each in tables])).encode())
+    for name in OWN_NUMBERS:
+        if number := copy.execute(f"pragma {name}").fetchone()[0]:  # On 0.7, it is always zero.
+            sums[":tables"] = crc32(f"{name} {number}".encode(), sums[":tables"])
     for table in tables:
         key = "|" + re.sub(r"[.#:|]", "_", table.name)  # These characters have a meaning in `StateSums`.
         sums.setdefault(key, 0)

@@ -9,6 +9,7 @@ from typing import Any
 from oarlock.errors import UsageError
 from oarlock.sqlite.chance import DATE_FUNCTIONS, LOCAL_FUNCTIONS, Chance, built_in_functions, dependency_of
 from oarlock.sqlite.clock_guards import DEPENDENCY_OF, HAS_READ_CLOCK
+from oarlock.sqlite.schema import OWN_NUMBERS
 from oarlock.sqlite.written_tables import WrittenTables
 
 PRIVATE, LOCKED = "oarlock", "oarlock locked"
@@ -91,6 +92,8 @@ class Rules:
 
     def _objection(self, action: int, name: str, detail: str, database: str | None) -> str:
         match action:
+            case sqlite3.SQLITE_PRAGMA if name.lower() in OWN_NUMBERS and database in (None, "main"):
+                return ""
             case sqlite3.SQLITE_PRAGMA if database not in (PRIVATE, LOCKED):
                 return self._objection_to_pragma(name.lower(), detail)
             case sqlite3.SQLITE_READ if name.lower() == "pragma_data_version":
@@ -107,7 +110,7 @@ class Rules:
         if name not in _DESCRIBING_PRAGMAS and (name, value) != ("foreign_keys", ""):
             return (
                 f"the pragma {name} is not allowed, because Oarlock configures the database itself: use only "
-                "the pragmas that describe tables, such as table_info"
+                "user_version, and the pragmas that describe tables, such as table_info"
             )
         if self.is_logged:
             return f"a write cannot use pragma_{name}, whose rows may differ between members: read them first"

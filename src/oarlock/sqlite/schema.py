@@ -14,6 +14,8 @@ _TOKEN = re.compile(
     r"""--[^\n]* | /\*.*?(?:\*/|\Z) | (?:'[^']*')+ | (?:"[^"]*")+ | `[^`]*` | \[[^]]*] | \w+ | [^\s\ufeff]""",
     re.VERBOSE | re.DOTALL,
 )
+OWN_NUMBERS = ("user_version", "application_id")
+"""The pragmas for the numbers that an application keeps in its database. They are a part of the state."""
 _SHOWN_TOKENS = 6
 _INTERNAL_TABLES = {"sqlite_sequence", "sqlite_stat1", "sqlite_stat4"}
 _INDEX_SUFFIXES = ("_data", "_idx")

@@ -9,11 +9,11 @@ from functools import lru_cache
 from typing import Any
 
 from oarlock.errors import UsageError
-from oarlock.sqlite.schema import find_tokens, name_in
+from oarlock.sqlite.schema import OWN_NUMBERS, find_tokens, name_in
 
 _CACHED_STATEMENTS = 256
 _NEVER_WRITE = {
-    *("", "select", "values", "explain", "pragma"),
+    *("", "select", "values", "explain"),
     *("begin", "commit", "end", "rollback", "savepoint", "release", "attach", "detach", "vacuum", "analyze"),
 }
 """The first words of the statements that change no rows by themselves, or are refused."""
@@ -74,6 +74,8 @@ def examine(sql: str) -> Statement:
 def _may_write(words: list[str]) -> bool:
     if words[0] == "with":
         return not {"into", "update", "delete"}.isdisjoint(words)
+    if words[0] == "pragma":  # Any word after the name belongs to a new value.
+        return any(name_in(each) in OWN_NUMBERS for each in words[:-1])
     return words[0] not in _NEVER_WRITE
 
 

@@ -188,8 +188,8 @@ class Writer(Connection):
                 renew_guards(self.run)
                 self.full_text.shadows |= self.full_text.present_shadows()
         count, rowid = cursor.rowcount, cursor.lastrowid or 0
-        if count < 0 and not statement.changes_schema:  # `sqlite3` only knows the usual first words.
-            [(count,)] = self.run("select changes()")
+        if count < 0 and not statement.changes_schema and statement.verb != "pragma":
+            [(count,)] = self.run("select changes()")  # `sqlite3` only knows the usual first words.
         result = self._result(rows, cursor.description, count, rowid if count else None)
         return result, (max(count, 0), rowid, checksum_of_rows(rows))
 
