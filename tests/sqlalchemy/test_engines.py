@@ -108,12 +108,42 @@ def autocommit(bind: sa.Engine) -> Any:
         return connection.execute(sa.insert(Tag), [{"name": "a"}, {"name": "b"}]).rowcount
 
 
+def begin_explicitly(bind: sa.Engine) -> Any:
+    """SQLAlchemy recommends these listeners, so that a rollback also undoes definitions."""
+    sa.event.listen(bind, "connect", lambda raw, _: setattr(raw, "isolation_level", None))
+    sa.event.listen(bind, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    undo_parts(bind)
+    with bind.connect() as connection:
+        LINKS.drop(connection)
+    return sa.inspect(bind).get_table_names()
+
+
+def end_in_sql(bind: sa.Engine) -> None:
+    with bind.connect() as connection:
+        for end in ("COMMIT;", "rollback transaction", "end"):
+            connection.exec_driver_sql("begin immediate")
+            connection.execute(sa.insert(Tag), {"name": end})
+            with pytest.raises(sa.exc.OperationalError, match="within a transaction"):
+                connection.exec_driver_sql("begin")
+            connection.exec_driver_sql(end)
+
+
+def set_version(bind: sa.Engine) -> Any:
+    with bind.connect() as connection:
+        connection.exec_driver_sql("pragma user_version = 3")
+        connection.rollback()
+        return connection.exec_driver_sql("pragma user_version").scalar()
+
+
 def reflect(bind: sa.Engine) -> Any:
+    assert sa.inspect(bind).get_schema_names() == ["main"]
     (metadata := sa.MetaData()).reflect(bind)
     return [[each.name.encode(), len(each.c), len(each.constraints)] for each in metadata.sorted_tables]
 
 
-@pytest.mark.parametrize("work", [relate, undo_parts, overlap, autocommit, reflect])
+@pytest.mark.parametrize(
+    "work", [relate, undo_parts, overlap, autocommit, begin_explicitly, end_in_sql, set_version, reflect]
+)
 def test_a_program_does_what_it_does_on_a_plain_file(work: Any, tmp_path: Any) -> None:
     plain = sa.create_engine(f"sqlite:///{tmp_path}/plain.db?timeout=0", poolclass=sa.NullPool)
     Base.metadata.create_all(plain)

@@ -82,6 +82,17 @@ def test_an_edit_with_its_upgrade_is_not_reported_before_or_after_the_switch() -
     assert not findings(leader)
 
 
+def test_a_model_that_could_not_create_its_table_still_works() -> None:
+    assert not findings(redeployed(shop(), shop(sa.ForeignKeyConstraint(["name"], ["not_imported.id"]))))
+
+
+def test_a_reflected_table_does_not_hide_an_edited_model() -> None:
+    leader = redeployed(shop(), shop(unique=True))
+    with engine(leader.machine).connect() as connection:
+        connection.execute(sa.Table("items", sa.MetaData(), autoload_with=connection).select())
+    assert "only the model has the unique index" in findings(leader)
+
+
 @pytest.mark.slow
 async def test_a_member_that_restarts_with_an_edited_model_shows_it_in_its_status(tmp_path: Any) -> None:
     async with AsyncExitStack() as stack:

@@ -1,4 +1,4 @@
-"""The connections and cursors of PEP 249, on whichever command or query the calling thread runs.
+"""The part of PEP 249 that SQLAlchemy uses, on whichever command or query the calling thread runs.
 
 A transaction is a savepoint. As in `sqlite3`, it begins with the first change of rows. So a connection that
 only reads adds nothing to the log, and closing it undoes nothing that others have written meanwhile.
@@ -6,6 +6,7 @@ only reads adds nothing to the log, and closing it undoes nothing that others ha
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import date
@@ -16,10 +17,12 @@ from oarlock.sqlite.chance import NEEDS_UPGRADE
 from oarlock.sqlite.connection import Cursor as Result
 from oarlock.sqlite.machine import Database, Parameters
 from oarlock.sqlite.savepoints import Savepoint, Savepoints
+from oarlock.sqlite.schema import find_tokens
 from oarlock.sqlite.statements import dropped_by, examine
 from oarlock.sqlite.store import Store
 
 _NO_RESULT = Result((), None)
+_CONTROL = re.compile(r"(begin( deferred| immediate| exclusive)?|commit|end|rollback)( transaction)?")
 _SEEN_BY_ALEMBIC = """
     select lower(name) from pragma_index_list(:table) list
     where exists (select 1 from sqlite_schema where lower(name) = substr('_alembic_tmp_' || :table, 1, 50))
@@ -37,7 +40,7 @@ class Connection:
     def __init__(self, store: Store) -> None:
         self._store, self._database = store, Database(store)
         self._transaction: Savepoint | None = None
-        self._is_closed = False
+        self._is_closed = self._has_begun = False
         self.isolation_level: str | None = ""
         self.autocommit = -1  # SQLAlchemy's recipe for foreign keys saves and restores this attribute.
 
@@ -53,6 +56,22 @@ class Connection:
             "code: compute the value in the command"
         )
 
+    def control(self, sql: str) -> bool:
+        """Run a BEGIN, COMMIT or ROLLBACK. Return False for any other statement."""
+        if (verb := examine(sql).verb) not in ("begin", "commit", "end", "rollback"):
+            return False
+        if not _CONTROL.fullmatch(" ".join(each[0].lower() for each in find_tokens(sql))):
+            return False
+        if verb == "rollback":
+            self.rollback()
+        elif verb != "begin":
+            self.commit()
+        elif self._has_begun or self._transaction is not None:
+            raise sqlite3.OperationalError("cannot start a transaction within a transaction")
+        else:
+            self._has_begun = True  # The savepoint waits for a write, so queries can begin, too.
+        return True
+
     def database_for(self, sql: str) -> Database:
         """Begin a transaction if a statement needs one, and return where to run the statement."""
         if self._is_closed:
@@ -61,6 +80,7 @@ class Connection:
         if (statement.may_write or statement.verb == "savepoint") and (savepoints := self._savepoints()):
             if not self._store.copy.writer.chance.is_allowed:  # compat-level: 4
                 raise UsageError(f"SQLAlchemy cannot write yet, because {NEEDS_UPGRADE}")
+            is_definition = statement.changes_schema or statement.verb == "pragma"
             if self._transaction is not None:
                 self._owner()
             elif savepoints.has_transaction:  # Its rollback would undo what this connection commits.
@@ -68,7 +88,7 @@ class Connection:
                     "database is locked: another session or connection of this command has uncommitted "
                     "changes. Commit those first, or use one session"
                 )
-            elif self.isolation_level is not None and not statement.changes_schema:
+            elif self._has_begun or (self.isolation_level is not None and not is_definition):
                 self._transaction = savepoints.begin(None)
             if statement.verb == "drop":
                 indexes = self._database.execute(_SEEN_BY_ALEMBIC, {"table": dropped_by(sql)[1]})
@@ -78,10 +98,11 @@ class Connection:
     def commit(self) -> None:
         if self._transaction is not None:
             self._owner().release(self._transaction)
-            self._transaction = None
+        self._transaction, self._has_begun = None, False
 
     def rollback(self) -> None:
-        transaction, self._transaction = self._transaction, None
+        transaction = self._transaction
+        self._transaction, self._has_begun = None, False
         if transaction and (savepoints := self._savepoints()) and transaction in savepoints.open:
             writer = self._store.copy.writer
             if not (writer.doom or writer.failure):  # Otherwise, the whole command is undone anyway.
@@ -112,6 +133,8 @@ class Cursor:
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Self:
         self._show(_NO_RESULT)
+        if self.connection.control(sql):
+            return self
         return self._show(self.connection.database_for(sql).execute(sql, _adapted(parameters)))
 
     def executemany(self, sql: str, rows: Iterable[Parameters]) -> Self:

@@ -69,6 +69,9 @@ class Dialect(SQLiteDialect_pysqlite):
     def on_connect(self) -> Any:
         return None
 
+    def get_schema_names(self, connection: Any, **options: Any) -> list[str]:
+        return ["main"]
+
     def get_isolation_level(self, dbapi_connection: Any) -> Any:
         return "SERIALIZABLE"
 

@@ -7,13 +7,11 @@ tables. A difference is only a warning: all members would find it at once, and t
 from __future__ import annotations
 
 import logging
-import sqlite3
 from contextlib import suppress
 from typing import Any
 from weakref import WeakSet
 
 from sqlalchemy import Dialect, Table
-from sqlalchemy.exc import CompileError
 from sqlalchemy.schema import CreateIndex, CreateTable
 from sqlalchemy.sql.visitors import iterate
 
@@ -36,7 +34,7 @@ class ModelCheck:
     def __init__(self, store: Store, version: int, warnings: dict[str, str]) -> None:
         self._store, self._version, self._warnings = store, version, warnings
         self._statements: WeakSet[Any] = WeakSet()
-        self._tables: set[str] = set()
+        self._tables: WeakSet[Table] = WeakSet()
 
     def before_statement(self, context: Any, **_: Any) -> None:
         compiled = context and context.compiled
@@ -44,10 +42,11 @@ class ModelCheck:
             return
         used = (getattr(each, "table", each) for each in iterate(compiled.statement))
         for metadata in {each.metadata for each in used if isinstance(each, Table)}:
-            for table in [each for each in metadata.tables.values() if each.name not in self._tables]:
-                with suppress(CompileError, sqlite3.Error):  # Such a model cannot have created its table.
+            for table in [each for each in metadata.tables.values() if each not in self._tables]:
+                # A model that does not compile cannot have created its table, and may still work well.
+                with suppress(Exception):
                     self._compare(table, context.dialect)
-                self._tables.add(table.name)
+                self._tables.add(table)
         self._statements.add(compiled)
 
     def _is_upgraded(self) -> bool:
@@ -56,6 +55,8 @@ class ModelCheck:
         return not is_migrating and (version is None or version.number == self._version)
 
     def _compare(self, table: Table, dialect: Dialect) -> None:
+        if (topic := f"model of {table.name}") in self._warnings:
+            return
         if not (stored := self._definitions(table.name)):
             return  # It may belong to another database. If not, using it fails.
         parts: list[Any] = [CreateTable(table), *map(CreateIndex, table.indexes)]
@@ -66,7 +67,7 @@ class ModelCheck:
             extra = {each for each in extra if each.split()[1] != "default"}
         sides = {"model": declared - present, "table": extra}
         if found := [f"only the {side} has {', '.join(sorted(own))}" for side, own in sides.items() if own]:
-            self._warnings[f"model of {table.name}"] = text = (
+            self._warnings[topic] = text = (
                 f"the table {table.name} of {self._store.label} differs from its model: {'; '.join(found)}. "
                 f"Change the table in an upgrade to version {self._version + 1}, or correct the model"
             )
