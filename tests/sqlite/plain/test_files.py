@@ -135,6 +135,7 @@ def test_only_the_same_rows_give_the_same_cluster():
         "update posts set likes = 5 where id = 1",
         "update tags set rowid = 8 where rowid = 7",
         "update sqlite_sequence set seq = 9",
+        "pragma user_version = 13",
     ]
     machine = Blog()
     first, *others = [(restore(write(each), machine) / "SOURCE").read_bytes() for each in changes]
@@ -214,6 +215,31 @@ def test_the_revision_of_alembic_tells_versions_with_equal_tables_apart():
     assert move_in(write(first), Migrated).adapter.version == 1
     with pytest.raises(oarlock.UsageError, match="only the file has the revision 3c8d"):
         move_in(write("update alembic_version set version_num = '3c8d'"), Migrated)
+
+
+def test_an_exported_file_needs_the_revision_of_its_version():
+    def application(revision):
+        class Migrated(oarlock.SqliteMachine, version=2):
+            @oarlock.upgrade(to=2)
+            def migrate(self) -> None:
+                self.db.execute(f"create table alembic_version as select '{revision}' version_num")
+
+        return Migrated
+
+    (member := Leader(application("1a6f")())).apply(encode_switch(2))
+    path = move_out(member)
+    assert move_in(path, application("1a6f")).adapter.version == 2
+    with pytest.raises(oarlock.UsageError, match="only the file has the revision 1a6f"):
+        move_in(path, application("9e0d"))
+
+
+def test_the_user_version_has_to_fit_a_class_that_sets_it():
+    class Numbered(Blog):
+        schema = f"{Blog.schema} pragma user_version = 13"
+
+    with pytest.raises(oarlock.UsageError, match=r"user_version, only the file has the value 12"):
+        restore(write(), Numbered())
+    restore(write("pragma user_version = 13"), Numbered())
 
 
 def test_the_upgrades_see_the_settings_of_the_instance():

@@ -14,6 +14,7 @@ Outline = dict[str, set[str]]
 """The facts about each table, index, view and trigger."""
 
 _SHOWN_DIFFERENCES = 20
+_REVISION, _USER_VERSION = "the table alembic_version", "the pragma user_version"
 _OPTIONS = """
     select 'the option without rowid' from pragma_table_list(:table) where wr
     union select 'the option strict' from pragma_table_list(:table) where strict
@@ -31,6 +32,8 @@ def outline_of(database: sqlite3.Connection, *, with_order: bool) -> Outline:
         else:
             facts = {f"the definition `{' '.join(words)}`"}
         outline[f"the {kind} {name.lower()}"] = facts
+    if number := database.execute("pragma user_version").fetchone()[0]:
+        outline[_USER_VERSION] = {f"the value {number}"}
     return outline
 
 
@@ -56,6 +59,8 @@ def find_version(
     Args:
         known: The class's tables at the last version before each upgrade, and at its own version.
     """
+    if not any(_USER_VERSION in each for each in known.values()):
+        file = {name: facts for name, facts in file.items() if name != _USER_VERSION}
     if stamp is not None:
         if not isinstance(stamp.version, int) or not 1 <= stamp.version <= max(known):
             raise UsageError(
@@ -65,7 +70,8 @@ def find_version(
         version = min(each for each in known if each >= stamp.version)
         known = {version: known[version]}
         # Commands can create tables, and an upgrade with `create_all` follows today's models.
-        if stamp.is_intact and (not known[version] or file.keys() & known[version].keys()):
+        is_related = not known[version] or file.keys() & known[version].keys()
+        if stamp.is_intact and is_related and file.get(_REVISION) == known[version].get(_REVISION):
             return version
     differences = {version: [*_differences(file, each)] for version, each in known.items()}
     fitting = [version for version, found in differences.items() if not found]

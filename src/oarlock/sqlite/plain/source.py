@@ -16,7 +16,7 @@ from typing import Any
 from oarlock.errors import StorageError, UsageError
 from oarlock.sqlite.connection import ROWID_LIMIT, ROWID_TOO_HIGH, connect
 from oarlock.sqlite.plain.stamp import definitions_in
-from oarlock.sqlite.schema import Table, quoted, shadow_tables, tables_of
+from oarlock.sqlite.schema import OWN_NUMBERS, Table, quoted, shadow_tables, tables_of
 
 SUFFIXES = ("", "-wal", "-journal")
 """The files that make up a database."""
@@ -76,9 +76,10 @@ def copy_database(source: sqlite3.Connection, path: Path) -> str:
     digest = blake2b(ascii(definitions).encode())
     with closing(connect(path)) as target:
         target.executescript("pragma auto_vacuum = incremental; pragma foreign_keys = off")
-        for pragma in ("user_version", "application_id"):
+        for pragma in OWN_NUMBERS:
             [(number,)] = source.execute(f"pragma {pragma}")
             target.execute(f"pragma {pragma} = {number}")
+            digest.update(f"{pragma} {number}".encode())
         for kind, _, sql in definitions:
             if kind == "table":
                 target.execute(sql)
