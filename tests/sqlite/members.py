@@ -114,7 +114,7 @@ class IndexedBank(Bank, version=2):
 class Member:
     """Applies entries to a state machine, as a member does while all of them run the commands."""
 
-    level = Since.STATEMENTS - 1
+    level = Since.EXACT_STATES
 
     def __init__(self, machine: Any, data_dir: Path | None = None) -> None:
         self.machine, self.adapter = machine, MachineAdapter(machine)

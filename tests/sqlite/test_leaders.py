@@ -258,9 +258,18 @@ async def test_a_new_cluster_logs_its_schema_and_its_upgrades_before_any_call(
     assert (len(first), others) == (2, [first, first])
 
 
+def with_defaults(name: str, fields: list[Any]) -> Any:
+    return make_dataclass(name, [(*each, 0) for each in fields])
+
+
 @pytest.mark.parametrize(
     ("kind", "fields", "is_readable"),
-    [(NamedTuple, "rest fee", False), (make_dataclass, "fee rest tax", False), (make_dataclass, "fee", True)],
+    [
+        (NamedTuple, "rest fee", False),
+        (make_dataclass, "fee rest tax", False),
+        (make_dataclass, "fee", True),
+        (with_defaults, "fee remainder", False),
+    ],
 )
 async def test_a_result_that_the_callers_class_cannot_read_undoes_the_command(
     cluster: Cluster, kind: Any, fields: str, is_readable: bool

@@ -274,6 +274,36 @@ def test_a_caught_stack_overflow_hides_no_write_from_the_log() -> None:
     assert_replays(leader)
 
 
+def test_a_snapshot_does_not_blame_the_disk_for_a_running_command() -> None:
+    class Watched(Wild):
+        @oarlock.command
+        def overflow(self) -> None:
+            with suppress(Exception):
+                self.db.execute("insert into events (note) values (zeroblob(1000000))")
+            snapshots.append(leader.snapshot())
+
+    leader, snapshots = Leader(Watched()), []
+    leader.adapter.backend.store.copy.writer.run("pragma max_page_count = 50")
+    with pytest.raises(CommandFailed, match="full"):
+        leader.submit(Watched.overflow)
+    assert len(Follower(Watched()).load(*snapshots).rows()["events"]) == 1
+
+
+def test_the_log_has_long_arguments_only_once() -> None:
+    class Storing(Wild):
+        @oarlock.command
+        def store(self, text: str, blobs: list[bytes]) -> None:
+            self.db.execute("insert into notes values (:key, :text)", {"key": "k" * 99, "text": text})
+            self.db.executemany("insert into events (note) values (?)", [(each,) for each in blobs])
+
+    leader, text, blobs = Leader(Storing()), "ü" * 5000, [bytes([each]) * 5000 for each in range(4)]
+    leader.submit(Storing.store, text, blobs)
+    assert len(leader.log[-1].data) < 31_000
+    assert leader.run("select value from notes", "select note from events where rowid > 1") == [
+        [each] for each in (text, *blobs)
+    ]
+
+
 def test_a_rowid_that_sqlite_has_chosen_at_random_is_not_logged() -> None:
     leader, highest = Leader(SharingScript()), 2**63 - 1
     leader.run("replace into notes values (1, 1)", f"insert into parents values ({2**60}, 'ann')")

@@ -13,7 +13,7 @@ from contextlib import closing
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, NoReturn, Self, TypeVar
 from weakref import ref
 
 from oarlock.errors import DiskFailure, UsageError
@@ -300,8 +300,11 @@ class Connection:
                 "INSERT INTO name (name) VALUES ('rebuild') in a command"
             ) from cause
         if not isinstance(cause, sqlite3.Error) or code_of(cause) not in _ERRORS_OF_STATEMENTS:
-            self.failure = self.failure or disk_failure(self._path, cause)
-            raise self.failure
+            self._fail(cause)
+
+    def _fail(self, cause: BaseException) -> NoReturn:
+        self.failure = self.failure or disk_failure(self._path, cause)
+        raise self.failure
 
     def close_cursors(self) -> None:
         """End the unfinished statements, which would keep this connection at an old state."""

@@ -2,26 +2,15 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Callable
 from typing import Self
 
-from oarlock.errors import DiskFailure
 from oarlock.machine.executed.entries import Effects
-from oarlock.sqlite.connection import code_of
 from oarlock.sqlite.recording import Recording
 from oarlock.sqlite.working_copy import WorkingCopy
 
 _STEPS = 1_000_000
 """After how many of SQLite's instructions a statement asks whether it is still wanted."""
-_CAUSED_BY_COMMANDS = {
-    sqlite3.SQLITE_ERROR,
-    sqlite3.SQLITE_AUTH,
-    sqlite3.SQLITE_FULL,
-    sqlite3.SQLITE_INTERRUPT,
-    sqlite3.SQLITE_NOMEM,
-}
-"""A command can use up the stack, the memory or the disk. It would do so on the next leader, too."""
 
 
 class Draft:
@@ -50,11 +39,11 @@ class Draft:
             raise
         return self
 
-    def run(self, method: Callable[[], bytes]) -> Effects:
+    def run(self, method: Callable[[], bytes], call: bytes = b"") -> Effects:
         """Record a method that returns its encoded result. An exception undoes it."""
         writer = self._writer
-        writer.doom = ""
-        writer.recording = recording = Recording(self._copy.directory)
+        writer.doom, writer.is_exhausted = "", False
+        writer.recording = recording = Recording(self._copy.directory, call)
         self.is_finished = True
         try:
             writer.run("savepoint command")
@@ -70,8 +59,6 @@ class Draft:
                 writer.run("rollback to command")
                 writer.run("release command")
                 self.is_finished = False
-            if _is_caused_by_command(writer.failure):
-                raise writer.failure.__cause__ from None  # type: ignore[misc, union-attr]
             raise
         finally:
             writer.recording = None
@@ -82,13 +69,15 @@ class Draft:
         """Whether the next command would see all earlier ones, as if they had been committed."""
         writer = self._writer
         # After a change of the schema, undoing a savepoint aborts open cursors.
-        return writer.raw.in_transaction and writer.failure is None and not writer.may_have_new_schema
+        return (
+            writer.raw.in_transaction
+            and not (writer.failure or writer.is_exhausted)
+            and not writer.may_have_new_schema
+        )
 
     def __exit__(self, *_: object) -> None:
         writer = self._writer
         try:
-            if _is_caused_by_command(writer.failure):
-                writer.failure = None
             if writer.raw.in_transaction:
                 writer.run("rollback")
             if self._migrates:
@@ -97,8 +86,3 @@ class Draft:
             self._copy.writing.release()
         if writer.failure is not None:
             raise writer.failure
-
-
-def _is_caused_by_command(failure: DiskFailure | None) -> bool:
-    cause = None if failure is None else failure.__cause__
-    return not isinstance(cause, OSError | None) and code_of(cause) in _CAUSED_BY_COMMANDS

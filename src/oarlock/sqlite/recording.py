@@ -3,23 +3,30 @@
 Statements are grouped into *frames*, the last of which has the result. A small transaction is one frame, in
 the body of its entry. The frames of a large one go into a `Spool`, each after its size and checksum, and are
 logged in fragments.
+
+A long parameter that is also an argument of the call is logged as a *reference*: a list of whether it is
+text, and of its offset and size in the call. Otherwise, the log would have such data twice.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 from zlib import crc32
 
 import msgspec
+from msgspec.structs import replace
 
 from oarlock.machine.executed.entries import Effects
 from oarlock.sqlite.spool import Spool
 
 FRAGMENT_BYTES = 256 << 10
 """The size of a fragment, and the size at which a frame ends."""
+_LONG_CALL_BYTES, _LONG_VALUE_BYTES = 1024, 64
+_MISSES_MAX = 16
+"""Each search in vain reads the whole call, so searching ends after this many."""
 _HEADER = struct.Struct(">QI")
 _encode = msgspec.msgpack.encode
 
@@ -46,6 +53,7 @@ class Frame(msgspec.Struct, array_like=True, frozen=True, gc=False):
     texts: list[str]
     statements: list[Logged]
     result: bytes
+    has_references: bool = False
 
 
 _decode_frame = msgspec.msgpack.Decoder(Frame).decode
@@ -54,8 +62,10 @@ _decode_frame = msgspec.msgpack.Decoder(Frame).decode
 class Recording:
     """Collects statements in bounded memory. Its methods raise `OSError`."""
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path, call: bytes) -> None:
+        self._directory, self._call = directory, call
+        self._misses_left = _MISSES_MAX if len(call) >= _LONG_CALL_BYTES else 0
+        self._found_at, self._has_references = 0, False
         self._spool: Spool | None = None
         self._texts: dict[str, int] = {}
         self._statements: list[msgspec.Raw] = []
@@ -65,11 +75,24 @@ class Recording:
         if sql not in self._texts:
             self._texts[sql] = len(self._texts)
             self._size += len(sql)
+        if self._misses_left > 0 and parameters:
+            parameters = _mapped(self._referred, parameters)
         encoded = _encode((self._texts[sql], parameters, outcome, drawn))
         self._statements.append(msgspec.Raw(encoded))
         self._size += len(encoded)
         if self._size >= FRAGMENT_BYTES:
             self._spill(self._end_frame(b""))
+
+    def _referred(self, value: Any) -> Any:
+        if not isinstance(value, str | bytes) or len(value) < _LONG_VALUE_BYTES or self._misses_left <= 0:
+            return value
+        data = value.encode() if isinstance(value, str) else value
+        # Arguments are usually stored in their order.
+        if (offset := self._call.find(data, self._found_at)) < 0:
+            self._misses_left -= 1
+            return value
+        self._found_at, self._has_references = offset, True
+        return [isinstance(value, str), offset, len(data)]
 
     def finish(self, result: bytes) -> Effects:
         body = self._end_frame(result)
@@ -81,7 +104,7 @@ class Recording:
         return Effects(body, spool.size, spool.chunks(spool.size, FRAGMENT_BYTES))
 
     def _end_frame(self, result: bytes) -> bytes:
-        frame = _encode(([*self._texts], self._statements, result))
+        frame = _encode(([*self._texts], self._statements, result, self._has_references))
         self._texts, self._statements, self._size = {}, [], 0
         return frame
 
@@ -102,6 +125,30 @@ def frames_in(spool: Spool | None, body: bytes) -> Iterator[Frame]:
         yield _decode_frame(frame)
     if body:
         yield _decode_frame(body)
+
+
+def statements_of(frame: Frame, call: memoryview) -> Iterable[Logged]:
+    """Return the statements of a frame, with values in the place of references."""
+
+    def resolved(value: Any) -> Any:
+        if type(value) is not list:
+            return value
+        is_text, offset, size = value
+        data = bytes(call[offset : offset + size])
+        return data.decode() if is_text else data
+
+    if not frame.has_references:
+        return frame.statements
+    return (
+        replace(each, parameters=_mapped(resolved, each.parameters)) if each.parameters else each
+        for each in frame.statements
+    )
+
+
+def _mapped(convert: Callable[[Any], Any], parameters: Any) -> Any:
+    if isinstance(parameters, dict):
+        return {name: convert(each) for name, each in parameters.items()}
+    return [*map(convert, parameters)]
 
 
 def checksum_of_rows(rows: list[Any]) -> int:

@@ -18,7 +18,7 @@ from oarlock.machine.versions import at_version
 from oarlock.sqlite.connection import disk_failure
 from oarlock.sqlite.drafts import Draft
 from oarlock.sqlite.migrations import run_upgrade
-from oarlock.sqlite.recording import frames_in
+from oarlock.sqlite.recording import frames_in, statements_of
 from oarlock.sqlite.spool import Spool
 from oarlock.sqlite.store import Store
 from oarlock.sqlite.upgrade_checksums import record_of
@@ -115,7 +115,7 @@ class SqliteLog:
 
         def run_statements() -> bytes:
             for frame in frames_in(fragments, entry.body):
-                for each in frame.statements:
+                for each in statements_of(frame, memoryview(entry.call)):
                     if difference := copy.writer.replay(frame.texts[each.text], each):
                         raise self._diverged(index, f"{frame.texts[each.text]!r:.200}: {difference}")
             return frame.result

@@ -10,7 +10,7 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from oarlock.errors import UsageError
 from oarlock.sqlite.clock_guards import remove_guards, renew_guards
@@ -27,7 +27,21 @@ _UNRECORDED = "the command cannot continue after this error in a statement"
 _NO_OUTCOME = (0, 0, 0)
 _RANDOM_ROWID_MIN = 2**32
 """Of the rowids that SQLite chooses at random, one in a billion is lower."""
-_LOCAL_ERRORS = {sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_ABORT, sqlite3.SQLITE_MISUSE, sqlite3.SQLITE_CORRUPT}
+_CAUSED_BY_COMMANDS = {
+    sqlite3.SQLITE_ERROR,
+    sqlite3.SQLITE_AUTH,
+    sqlite3.SQLITE_FULL,
+    sqlite3.SQLITE_INTERRUPT,
+    sqlite3.SQLITE_NOMEM,
+}
+"""A command can use up the stack, the memory or the disk. It would do so on the next leader, too."""
+_LOCAL_ERRORS = {
+    *(_CAUSED_BY_COMMANDS - {sqlite3.SQLITE_ERROR}),
+    sqlite3.SQLITE_LOCKED,
+    sqlite3.SQLITE_ABORT,
+    sqlite3.SQLITE_MISUSE,
+    sqlite3.SQLITE_CORRUPT,
+}
 
 
 class Writer(Connection):
@@ -35,6 +49,7 @@ class Writer(Connection):
 
     Attributes:
         recording: Takes the statements of the running command, on the leader.
+        is_exhausted: Whether that command has run out of stack, memory or disk, or was interrupted.
         reverses_rows: Whether logged statements get rows in the opposite order where SQL promises none.
         savepoints: Those of the innermost running command.
     """
@@ -43,7 +58,7 @@ class Writer(Connection):
         super().__init__(path, writes=True)
         self.chance = self._rules.chance
         self.recording: Recording | None = None
-        self.reverses_rows = False
+        self.reverses_rows = self.is_exhausted = False
         self.savepoints: Savepoints | None = None
         self.full_text = FullText(self.run)
 
@@ -109,6 +124,13 @@ class Writer(Connection):
             self.doom = ROWID_TOO_HIGH
             self.check()
         return cursor
+
+    def _fail(self, cause: BaseException) -> NoReturn:
+        """Fail only the running command, if its transaction is going to be rolled back anyway."""
+        if self.recording is None or code_of(cause) not in _CAUSED_BY_COMMANDS:
+            super()._fail(cause)
+        self.is_exhausted, self.doom = True, f"{_UNRECORDED}: {cause}"
+        raise cause from None
 
     def _has_high_rowid(self) -> bool:
         """Whether SQLite may have chosen a rowid at random, beside a key that the command will yet lower."""
@@ -200,5 +222,5 @@ def _outcome_of(error: BaseException) -> Outcome:
 
 def _is_repeatable(error: BaseException) -> bool:
     """Whether an error depends only on the rows, and neither on unfinished cursors nor on Python's stack."""
-    is_local = code_of(error) in _LOCAL_ERRORS
+    is_local = code_of(error) in _LOCAL_ERRORS or isinstance(error, MemoryError)
     return not (is_local or str(error).startswith(("user-defined function raised", "not authorized")))

@@ -17,6 +17,7 @@ from oarlock.machine.evolution.compatibility import (
     SILENT,
     ClassSchema,
     Problem,
+    Types,
     checksum,
     is_listed,
     mismatches,
@@ -267,8 +268,10 @@ class PeerCode:
         theirs, ours = self._schemas.get(member, own).results.get(name), own.results.get(name)
         if theirs is ours or not (theirs and ours) or theirs == ours:
             return ""
+        # A renamed field is dropped under one name, and would have its default under the other.
+        lacks_field = not _fields_in(theirs) <= _fields_in(ours)
         for each in mismatches(split_result(result)[0], theirs, ours):
-            if each.problem is not Problem.DROPPED:
+            if each.problem is not Problem.DROPPED or lacks_field:
                 return (
                     f"this call of {name} was undone, because the caller's member cannot read the result of "
                     f"the leader's code: {each.text}. Complete the deployment, or roll it back"
@@ -320,3 +323,7 @@ class PeerCode:
         }
         listed = ", ".join(sorted(f"{member_name(runtime.raft, each)} runs {found[each]}" for each in found))
         return f". The versions of Python differ, too: {listed}" if len({*found.values()}) > 1 else ""
+
+
+def _fields_in(types: Types) -> set[tuple[str, str]]:
+    return {(node.label, name) for node in types if node.kind in ("record", "array") for name in node.names}

@@ -19,7 +19,7 @@ from oarlock.machine.executed.entries import Executed, Fault, decode_executed, d
 from oarlock.machine.executed.executor import as_logged
 from oarlock.machine.values.calls import decode_call, encode_decoded
 from oarlock.sqlite.backend import SqliteBackend
-from oarlock.sqlite.recording import Logged, frames_in
+from oarlock.sqlite.recording import Logged, frames_in, statements_of
 from oarlock.sqlite.schema import quoted, tables_of
 from oarlock.sqlite.spool import Spool
 
@@ -44,7 +44,9 @@ class Run(NamedTuple):
 
     def statements(self) -> Iterator[tuple[str, Logged]]:
         for frame in frames_in(self.fragments, self.entry.body):
-            yield from ((frame.texts[each.text], each) for each in frame.statements)
+            yield from (
+                (frame.texts[each.text], each) for each in statements_of(frame, memoryview(self.entry.call))
+            )
 
     def has_statements_of(self, other: Run) -> bool:
         """Compare the SQL and its parameters, without the values that SQL's own functions have drawn."""

@@ -161,6 +161,8 @@ class BackupSchedule:
         runtime, machine = self._runtime, self._machine
         if self._due_since is None or not (machine.is_verified and machine.gate.may_snapshot):
             return False
+        if machine.gate.is_unmigrated and not self._overdue():
+            return False
         # A snapshot that the majority's code cannot read would hinder a rollback.
         is_canary = machine.adapter.backend.provisional or machine.adapter.backend.awaits_peers
         if (is_canary or not (runtime.leader_id and logged_id(runtime.raft))) and not self._overdue():

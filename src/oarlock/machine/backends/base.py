@@ -48,7 +48,7 @@ class Draft(Protocol):
     is_finished: bool
     """Whether no further command may run in it."""
 
-    def run(self, method: Callable[[], bytes]) -> Effects:
+    def run(self, method: Callable[[], bytes], call: bytes = b"") -> Effects:
         """Record a method that returns its encoded result. An exception undoes it."""
 
 

@@ -163,7 +163,7 @@ class Executor:
             if call.name in _CHANGE_THE_RULES:
                 break
             if self._is_runnable(call) and _is_first_attempt(sessions, call):
-                effects, outcome = self._as_command(time, self._run, draft, call, sender)
+                effects, outcome = self._as_command(time, self._run, draft, call, data, sender)
                 began, now = now, self.clock()
                 _add(batch, Subject.COMMAND, data, time, effects, now - began, self.signatures.of(call))
                 if call.session:
@@ -176,7 +176,9 @@ class Executor:
                 break
         return batch
 
-    def _run(self, draft: Draft, call: Call, sender: int | None) -> tuple[Effects | Failed, Outcome]:
+    def _run(
+        self, draft: Draft, call: Call, data: bytes, sender: int | None
+    ) -> tuple[Effects | Failed, Outcome]:
         adapter, failure, result = self._adapter, Outcome(FAILED, b""), b""
         try:
             if adapter.commands.declared.retired:
@@ -197,7 +199,7 @@ class Executor:
             return result
 
         try:
-            return draft.run(run), Outcome(VALUE, result)
+            return draft.run(run, data), Outcome(VALUE, result)
         except _UnusableResult as error:
             return error.args[0], failure
         except BaseException as error:  # Even `sys.exit` only fails this call.

@@ -10,6 +10,8 @@ import oarlock
 from oarlock.library.member import safeguards
 from oarlock.library.member.admin_requests import send_request
 from oarlock.library.member.builds.deployment import Deployment
+from oarlock.library.member.features import Features
+from oarlock.machine.levels import Since
 from oarlock.runtime import applier
 from oarlock.storage import entry_cache
 from tests.library.member.builds import test_deployment
@@ -51,6 +53,11 @@ def little_memory(monkeypatch):
     monkeypatch.setattr(entry_cache, "BYTES_KEPT", 500)
     monkeypatch.setattr(applier, "_HELD_BYTES_MAX", 100 * SALES)
     monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)  # A snapshot in a pause would cover the log.
+
+
+@pytest.fixture(autouse=True)
+def commands_run_everywhere(monkeypatch):
+    monkeypatch.setattr(Features, "_common_level", lambda self: Since.BUILDS)
 
 
 async def sell(shops):
