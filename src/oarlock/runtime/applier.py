@@ -60,7 +60,7 @@ _SPACE_SECONDS = 1.0
 """Retry interval while the disk is full."""
 _SPENT_MAX = SLICE_SECONDS / 2
 """After applying for this many seconds, another slice would keep the event loop for too long."""
-_REST_SECONDS = 0.001
+REST_SECONDS = 0.001
 """The pause between slices. Unlike `call_soon`, it lets an exchange of several iterations finish."""
 _HELD_BYTES_MAX = 256 << 20
 """Memory limit for a halted member's unapplied entries. The member stops when it exceeds this limit."""
@@ -139,7 +139,7 @@ class Applier:
             if self._spent >= _SPENT_MAX:
                 self._spent = 0.0
                 self.pause()
-                asyncio.get_running_loop().call_later(_REST_SECONDS, self.unpause)
+                asyncio.get_running_loop().call_later(REST_SECONDS, self.unpause)
             elif self._waiting:
                 self._process(self._waiting.popleft())
             else:

@@ -169,7 +169,7 @@ class ReadyLoop:
             self._propose(now, sends=bool(self.proposals.queued) and not is_gathering)
             if self.reads.queued:
                 self.reads.ask(self.raft, now)
-            has_callers = self.proposals.count or self.reads.count or (self.sequencer and self.raft.leading)
+            has_callers = self.proposals.count or self.reads.count
             self.raft.apply_policy.unwatched = not (has_callers or self.is_watched())
             ready = self.raft.ready()
             if ready is not None:

@@ -17,10 +17,10 @@ from functools import partial
 from itertools import islice, takewhile
 
 from oarlock.errors import Busy
-from oarlock.machine.executed.executor import Batch, Executor
+from oarlock.machine.executed.executor import LONG_SECONDS, Batch, Executor
 from oarlock.raft import NodeId, Raft
 from oarlock.raft.leader_state import LeaderState
-from oarlock.runtime.applier import Applier
+from oarlock.runtime.applier import REST_SECONDS, Applier
 from oarlock.runtime.apply_pace import SLICE_SECONDS
 from oarlock.runtime.command_thread import CommandThread
 from oarlock.runtime.proposals import TAG_BYTES
@@ -212,19 +212,24 @@ class Sequencer:
     async def _finish_slowly(self) -> None:
         began, patience = self._host.clock(), _WARNING_SECONDS
         try:
-            await asyncio.sleep(_TURN_SECONDS)
-            while not self._wait(_TURN_SECONDS):
+            while not await self._take_turns(self._host.clock() - began):
                 if self._host.clock() - began > patience:
                     text = "%s has run for %g s, and other commands wait for it\n%s"
                     _log.warning(text, self.executor.running, patience, self._thread.stack())
                     patience *= 4
-                await asyncio.sleep(_TURN_SECONDS)
             self._take_batch()
             self._note_starvation(self._thread.starved_seconds())
         except Exception as error:
             self._host.fail(error)
         self._slow = None
         self._applier.unpause()
+
+    async def _take_turns(self, elapsed: float) -> bool:
+        """Let the event loop run, and then wait for the batch. Return whether that has ended."""
+        # An ordinary full batch gets the loop's time, as the slices of the applier do.
+        is_ordinary = elapsed < LONG_SECONDS
+        await asyncio.sleep(REST_SECONDS if is_ordinary else _TURN_SECONDS)
+        return self._wait(SLICE_SECONDS if is_ordinary else _TURN_SECONDS)
 
     def _note_starvation(self, seconds: float) -> None:
         self._starved_seconds = self._starved_seconds + seconds if seconds else 0.0

@@ -36,8 +36,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_BATCH_SECONDS, _BATCH_BYTES = 0.02, 1 << 20
-"""A batch takes no further call after this time, or from this size."""
+_BATCH_SECONDS, _BATCH_BYTES = 0.1, 1 << 20
+"""A batch takes no further call after this time, or from this size. No call runs during its commit, so a
+shorter time would waste more of a busy leader's capacity."""
 LONG_SECONDS = 0.1
 """The statements of a command that has taken so long are applied in a worker thread."""
 _RETRY_SECONDS = 2.0
