@@ -400,7 +400,7 @@ EXTENSIONS = (
         "preferred_member_ignored",
         "a member of higher priority that keeps up leads in the end",
         transfer.preferred_leader,
-        "return -max(candidates)[2] if candidates else NOBODY",
+        "return -max(candidates)[-1] if candidates else NOBODY",
         "return NOBODY",
         profile="transfers",
     ),

@@ -43,7 +43,7 @@ def warnings_of(cls: Any, writer: Member) -> str:
 @pytest.mark.parametrize("python", STORED_BY_0_7)
 def test_an_untouched_upgrade_that_0_7_has_run_on_any_python_is_not_reported(python: str) -> None:
     writer = upgraded(Wider)
-    writer.adapter.backend._upgrades = STORED_BY_0_7[python]
+    writer.adapter.backend.statement_log.upgrades = STORED_BY_0_7[python]
     assert not warnings_of(Wider, writer)
 
 
@@ -57,4 +57,7 @@ def test_an_edit_is_certain_once_this_python_has_confirmed_the_checksum(
         assert not warnings_of(Edited, writer)
     assert "cannot tell whether the upgrade Edited.widen" in caplog.text
     assert "added or edited" in warnings_of(Edited, confirmed := writer.restarted())
-    assert confirmed.restarted().adapter.backend._upgrades == confirmed.adapter.backend._upgrades
+    assert (
+        confirmed.restarted().adapter.backend.statement_log.upgrades
+        == confirmed.adapter.backend.statement_log.upgrades
+    )
