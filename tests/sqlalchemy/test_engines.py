@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import sqlite3
 from collections.abc import Callable
 from contextlib import closing, suppress
 from datetime import date
@@ -208,3 +209,36 @@ def test_the_usual_listener_and_untyped_dates_work() -> None:
     sa.event.listen(bind, "connect", lambda raw, _: raw.cursor().execute("PRAGMA foreign_keys=ON"))
     with bind.connect() as connection:
         assert connection.scalar(sa.text("select :day"), {"day": date(2020, 1, 2)}) == "2020-01-02"
+
+
+@pytest.mark.parametrize(("attribute", "value"), [("autocommit", True), ("isolation_level", None)])
+def test_the_drivers_autocommit_mode_keeps_earlier_and_later_rows(attribute: str, value: Any) -> None:
+    def work(bind: sa.Engine) -> Any:
+        with bind.connect() as connection:
+            connection.execute(sa.insert(Tag), {"name": "a"})
+            setattr(connection.connection.dbapi_connection, attribute, value)
+            connection.execute(sa.insert(Tag), {"name": "b"})
+        with bind.connect() as connection:
+            return connection.scalar(sa.func.count(Tag.id).select())
+
+    assert run(leader_for(work)) == 2
+
+
+def test_without_autocommit_a_rollback_also_undoes_definitions() -> None:
+    def work(bind: sa.Engine) -> Any:
+        sa.event.listen(bind, "connect", lambda raw, _: setattr(raw, "autocommit", False))
+        with bind.connect() as connection:
+            LINKS.drop(connection)
+        return sa.inspect(bind).get_table_names()
+
+    assert "links" in run(leader_for(work))
+
+
+def test_a_closed_connection_cannot_commit() -> None:
+    def work(bind: sa.Engine) -> None:
+        with bind.connect() as connection:
+            raw = connection.connection.dbapi_connection
+        with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+            raw.commit()
+
+    run(leader_for(work))

@@ -31,18 +31,36 @@ _SEEN_BY_ALEMBIC = """
 
 
 class Connection:
-    """One user of a state machine's database.
-
-    Attributes:
-        isolation_level: None if each statement commits by itself, as in `sqlite3`.
-    """
+    """One user of a state machine's database."""
 
     def __init__(self, store: Store) -> None:
         self._store, self._database = store, Database(store)
         self._transaction: Savepoint | None = None
         self._is_closed = self._has_begun = False
-        self.isolation_level: str | None = ""
-        self.autocommit = -1  # SQLAlchemy's recipe for foreign keys saves and restores this attribute.
+        self._isolation_level: str | None = ""
+        self._autocommit = -1
+
+    @property
+    def isolation_level(self) -> str | None:
+        """None if each statement commits by itself. As in `sqlite3`, setting that commits."""
+        return self._isolation_level
+
+    @isolation_level.setter
+    def isolation_level(self, level: str | None) -> None:
+        if level is None:
+            self.commit()
+        self._isolation_level = level
+
+    @property
+    def autocommit(self) -> int:
+        """True and False override `isolation_level`, as in `sqlite3` since Python 3.12."""
+        return self._autocommit
+
+    @autocommit.setter
+    def autocommit(self, mode: int) -> None:
+        if mode is True:
+            self.commit()
+        self._autocommit = mode
 
     def cursor(self) -> Cursor:
         return Cursor(self)
@@ -74,8 +92,7 @@ class Connection:
 
     def database_for(self, sql: str) -> Database:
         """Begin a transaction if a statement needs one, and return where to run the statement."""
-        if self._is_closed:
-            raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
+        self._check_open()
         statement = examine(sql)
         if (statement.may_write or statement.verb == "savepoint") and (savepoints := self._savepoints()):
             if not self._store.copy.writer.chance.is_allowed:  # compat-level: 4
@@ -88,14 +105,24 @@ class Connection:
                     "database is locked: another session or connection of this command has uncommitted "
                     "changes. Commit those first, or use one session"
                 )
-            elif self._has_begun or (self.isolation_level is not None and not is_definition):
+            elif self._has_begun or self._begins_implicitly(is_definition):
                 self._transaction = savepoints.begin(None)
             if statement.verb == "drop":
                 indexes = self._database.execute(_SEEN_BY_ALEMBIC, {"table": dropped_by(sql)[1]})
                 self._store.copy.writer.dropped.update(("index", name) for (name,) in indexes)
         return self._database
 
+    def _begins_implicitly(self, is_definition: bool) -> bool:
+        if isinstance(self._autocommit, bool):
+            return not self._autocommit
+        return self._isolation_level is not None and not is_definition
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
+
     def commit(self) -> None:
+        self._check_open()
         if self._transaction is not None:
             self._owner().release(self._transaction)
         self._transaction, self._has_begun = None, False
