@@ -56,7 +56,8 @@ def test_each_build_serves_after_a_full_stop_and_keeps_every_answer(tmp_path: Pa
         print(f"{names}: {ROUNDS} full stops, {len(ledger.answers)} answers, {len(ledger.errors)} errors")
 
 
-def test_a_killed_sole_member_goes_on_once_its_build_has_run_again(tmp_path: Path) -> None:
+def test_a_killed_sole_member_goes_on_with_the_next_build(tmp_path: Path) -> None:
+    """The log holds statements, so the next build restores the rows that the killed one wrote."""
     with containers_in(tmp_path, "a", ["--preload"], join=None, bootstrap_expect=None) as containers:
         sole = containers["a"]
         sole.settings["initial_cluster"] = {"a": sole.settings.pop("peer_url")}
@@ -65,13 +66,9 @@ def test_a_killed_sole_member_goes_on_once_its_build_has_run_again(tmp_path: Pat
         sole.submit("visit", "first")
         containers.kill()
         containers.start(release(2))
-        containers.until_problem("a", "the build '1' has to run once more")
-        for build in (1, 2):
-            containers.stop()
-            containers.start(release(build))
-            containers.until_healthy()
-            sole.submit("visit", "later")
-        assert sole.query("visits") == [["first", 1, 1], ["later", 2, 1], ["later", 3, 2]]
+        containers.until_healthy()
+        sole.submit("visit", "later")
+        assert sole.query("visits") == [["first", 1, 1], ["later", 2, 2]]
 
 
 def test_a_reload_changes_the_build_without_a_failed_call(tmp_path: Path) -> None:

@@ -84,7 +84,7 @@ def test_new_commands_wait_for_the_upgrade_that_their_error_names(
         assert run_client(oldest) == f"2 {{'old': 'x'}} {ITEM_BYTES + 1}"
     with serving(TODAY) as cluster:
         assert "admin.toml" in host.cli(f"replica upgrade --config {CLIENT}", 2)
-        assert "0.7 are enabled" in host.cli(f"replica upgrade --config {ADMIN}")
+        assert "0.8 are enabled" in host.cli(f"replica upgrade --config {ADMIN}")
         transact(cluster)
         cluster.counter("hits").budget(1)
         assert run_client(oldest) == f"3 {{'old': 'x', 'new': 'y'}} {ITEM_BYTES + 2}"
