@@ -29,6 +29,7 @@ async def watch(monkeypatch, delays, *, by_threads=False, election_timeout=0.5):
     monkeypatch.setattr(pauses, "cause_of_pause", lambda began, ended: "application")
     runtime = SimpleNamespace(
         raft=SimpleNamespace(config=SimpleNamespace(election_timeout=election_timeout)),
+        sequencer=None,
         observations=SimpleNamespace(paused=lambda cause, seconds, at: paused.append(cause)),
     )
     with suppress(TimeoutError):
