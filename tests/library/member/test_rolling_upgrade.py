@@ -151,7 +151,7 @@ class ReadyCluster(Cluster):
                 {str(each): depot.Order(each) for each in range(99)}
             )
             before = (await client.structures())[0].bytes
-            assert "the features of Oarlock 0.8 are not enabled" in await self.run_upgrade()
+            assert "the features of Oarlock 0.7 are not enabled" in await self.run_upgrade()
             assert (await client.structures())[0].bytes < 0.8 * before
             await client.dict("events", Event).set("a", Refund(1))
             assert await client.dict("events", Event).get("a") == Refund(1)
