@@ -29,7 +29,8 @@ RELEASED = """
     rpc.http2.errors.Http2StreamError sim.campaigns.failure.FailureFileError sim.engine.world.Livelock
     sim.figures.election.NoLeader sim.machine_tests.execution_history.Finding
     sim.machine_tests.storm.StormFailed transport.joining.AddressTaken machine.snapshots.methods.UnknownField
-    runtime.applier.StandsBy
+    runtime.applier.StandsBy library.backup_store.places.StoreFailure library.consistency.past.NeedsClass
+    machine.executed.entries.Diverged
 """
 """The names on the wire. Add new ones here, but never change one."""
 FIND = known_to([oarlock.StateMachine()])

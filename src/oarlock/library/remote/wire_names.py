@@ -24,11 +24,14 @@ _NAMES_BY_MODULE = {
         RequestError RequestTimeout ResultTooLarge Retry SessionExpired SnapshotUnavailable Stopped
         StorageError UsageError WireError WrongVersion
     """,
+    "oarlock.library.backup_store.places": "StoreFailure",
     "oarlock.library.consistency.code_rules": "ReplayDiffers",
+    "oarlock.library.consistency.past": "NeedsClass",
     "oarlock.linearizability.history": "HistoryError",
     "oarlock.machine.built_in.extensions": "NotEnabled",
     "oarlock.machine.built_in.sessions": "Refused",
     "oarlock.machine.dispatcher": "Skipped",
+    "oarlock.machine.executed.entries": "Diverged",
     "oarlock.machine.ports": "CaptureFailed UnreadableSnapshot",
     "oarlock.machine.snapshots.methods": "UnknownField",
     "oarlock.machine.values.results": "UnreadableResult",
