@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from graphlib import TopologicalSorter
+from itertools import combinations
 from pathlib import Path
 
 import pytest
@@ -24,18 +25,21 @@ _ROWS = re.findall(r"^\| `([a-z0-9_/]+)` \|[^|]*\| ([^|]*) \| ([^|]*) \|$", ARCH
 LAYERS = {"" if name == "oarlock" else name: set(below.split(", ")) - {"nothing"} for name, below, _ in _ROWS}
 """Package → what it may import directly, from the tables in ARCHITECTURE.md."""
 
+VALUE_LAYERS = ("machine/encoding/", "machine/evolution/", "machine/values/")
+"""The packages that deal with the application's values. None imports a later one."""
+
 PURE = tuple(name for name, _, pure in _ROWS if pure.startswith("yes"))
 IMPURE_FILES = {"rpc/http2/aio.py"} | {
     # These recognize shared objects by `id()`. `details` loads time zones, `warnings` logs, and `contents`
     # and `reach` look at the modules that are loaded.
     f"machine/{name}.py"
     for name in (
-        "values/copying",
-        "values/details",
-        "values/equality",
-        "values/graph",
+        "encoding/copying",
+        "encoding/details",
+        "encoding/equality",
+        "encoding/graph",
+        "encoding/warnings",
         "values/loans",
-        "values/warnings",
         "backends/originals",
         *(
             f"snapshots/{each}"
@@ -205,6 +209,20 @@ def test_imports_point_down(path: Path) -> None:
         assert target in may, f"{label(path)}:{line} imports {name}; {package or 'the top'} may not"
 
 
+@pytest.mark.parametrize(("lower", "upper"), list(combinations(VALUE_LAYERS, 2)))
+def test_the_packages_for_values_import_each_other_in_one_direction(lower: str, upper: str) -> None:
+    def imports_between(source: str, target: str) -> list[str]:
+        return [
+            f"{label(path)}:{line} imports {name}"
+            for path in (SOURCE / source).rglob("*.py")
+            for line, name in imports(path)
+            if f"{name}.".replace(".", "/").startswith(f"oarlock/{target}")
+        ]
+
+    assert imports_between(upper, lower)
+    assert imports_between(lower, upper) == []
+
+
 @pytest.mark.slow
 @holds_for_each(modules())
 def test_nothing_that_can_run_code_from_bytes_is_imported(path: Path) -> None:
@@ -236,7 +254,7 @@ PURE_PATHS = [path for path in modules() if is_pure(path)]
 def test_pure_modules_import_no_impure_module(path: Path) -> None:
     for line, name in imports(path):
         root = name.split(".")[0]
-        if root in ("datetime", "uuid") and label(path).startswith(("machine/values/", "machine/evolution/")):
+        if root in ("datetime", "uuid") and label(path).startswith(VALUE_LAYERS):
             assert not re.search(r"\b(now|utcnow|today|uuid\d)\(", path.read_text()), label(path)
             continue  # These files name the classes of values.
         assert root not in IMPURE_MODULES, f"{label(path)}:{line} imports {name}; it is to be pure"

@@ -35,19 +35,19 @@ from typing_extensions import ReadOnly, TypeAliasType
 from oarlock.host.concurrency.termination import is_shutdown
 from oarlock.library.consistency import outside_state
 from oarlock.library.named.client import unknown_fields
+from oarlock.machine.encoding import bounded_encoding
+from oarlock.machine.encoding.codec import Codec
+from oarlock.machine.encoding.details import details_of, with_details
+from oarlock.machine.encoding.graph import Comparison, attributes, is_resource, layout
+from oarlock.machine.encoding.pydantic_models import encode_value, is_serialized
+from oarlock.machine.encoding.type_tree import Kind, tree_of
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.wrapped_defaults import is_wrapped, plain_default
 from oarlock.machine.snapshots.contents import is_stateless
 from oarlock.machine.snapshots.copies import count_arguments
 from oarlock.machine.snapshots.uses import Uses, names_in
-from oarlock.machine.values import bounded_encoding
-from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.constraints import constraints_test, has_validators
-from oarlock.machine.values.details import details_of, with_details
 from oarlock.machine.values.gate import reason
-from oarlock.machine.values.graph import Comparison, attributes, is_resource, layout
-from oarlock.machine.values.pydantic_models import encode_value, is_serialized
-from oarlock.machine.values.type_tree import Kind, tree_of
 from oarlock.rpc.http2.hpack import Decoder
 from oarlock.rpc.http2.limits import Limits
 from oarlock.tls import client_context, server_context
@@ -58,7 +58,7 @@ from oarlock.tls.error_messages import reason as tls_reason
 
 
 def test_the_encoder_stops_at_a_buffer_that_cannot_grow() -> None:
-    """See `machine/values/bounded_encoding.py`."""
+    """See `machine/encoding/bounded_encoding.py`."""
     assert bounded_encoding._CAN_BOUND
     value = [["x" * 1000] * 100] * 100
     tracemalloc.start()
@@ -85,14 +85,14 @@ def test_the_classes_that_describe_types_keep_their_names() -> None:
 
 
 def test_an_error_of_the_decoder_ends_with_its_place() -> None:
-    """Only messages depend on it: see `machine/values/reader.py` and `gate.py`."""
+    """Only messages depend on it: see `machine/encoding/reader.py` and `machine/values/gate.py`."""
     with pytest.raises(msgspec.ValidationError, match=r" - at `\$\[0\]`$") as caught:
         msgspec.msgpack.decode(b"\x91\xd6\xff\0\0\0\0", type=list[int])
     assert "got `datetime`" in reason(caught.value)
 
 
 def test_a_struct_is_found_in_the_frame_of_its_failed_hook() -> None:
-    """See `machine/values/records.py`."""
+    """See `machine/encoding/records.py`."""
 
     class Offer(msgspec.Struct):
         days: int
@@ -126,7 +126,7 @@ class Account(pydantic.BaseModel, extra="allow"):
 
 
 def test_the_serializers_of_a_model_are_seen() -> None:
-    """See `machine/values/pydantic_models.py`."""
+    """See `machine/encoding/pydantic_models.py`."""
 
     class Whole(pydantic.BaseModel):
         @pydantic.model_serializer
@@ -143,7 +143,7 @@ def test_the_serializers_of_a_model_are_seen() -> None:
 
 
 def test_all_that_a_model_holds_is_seen_and_restored() -> None:
-    """See `machine/values/graph.py` and `details.py`."""
+    """See `machine/encoding/graph.py` and `details.py`."""
     account = Account(number=1, more=2)
     account._secret = 3
     assert attributes(account) == {"name": "", "city": "", "number": 1, "more": 2, "_secret": 3}
@@ -194,7 +194,7 @@ def test_a_dataclass_of_pydantic_keeps_its_field_as_the_default() -> None:
 
 
 def test_generic_and_root_models_are_recognized() -> None:
-    """See `machine/values/tags.py` and `reader.py`."""
+    """See `machine/encoding/tags.py` and `reader.py`."""
     numbers = pydantic.RootModel[list[int]]
     assert numbers.__pydantic_root_model__
     assert not Account.__pydantic_root_model__
@@ -202,7 +202,7 @@ def test_generic_and_root_models_are_recognized() -> None:
 
 
 def test_the_fields_of_an_attrs_class_are_seen() -> None:
-    """See `machine/values/records.py`."""
+    """See `machine/encoding/records.py`."""
 
     @attrs.define
     class Order:
@@ -244,7 +244,7 @@ def test_the_bytecode_shows_what_a_function_changes() -> None:
 
 
 def test_the_bytecode_shows_what_a_hook_assigns() -> None:
-    """See `machine/values/records.py`."""
+    """See `machine/encoding/records.py`."""
 
     @dataclass
     class Order:
@@ -288,7 +288,7 @@ def test_the_text_of_a_counter_reveals_its_position() -> None:
 
 
 def test_locks_and_frozen_dataclasses_are_recognized() -> None:
-    """See `machine/snapshots/contents.py` and `machine/values/graph.py`."""
+    """See `machine/snapshots/contents.py` and `machine/encoding/graph.py`."""
     for lock in (threading.Lock(), threading.RLock()):
         assert is_resource(type(lock))
         assert is_stateless(lock)
@@ -299,7 +299,7 @@ def test_locks_and_frozen_dataclasses_are_recognized() -> None:
 
 
 def test_qualifiers_aliases_and_open_enums_are_recognized() -> None:
-    """See `machine/values/type_tree.py` and `schema.py`."""
+    """See `machine/encoding/type_tree.py` and `machine/evolution/schema.py`."""
 
     class Open(enum.Enum):
         A = "a"

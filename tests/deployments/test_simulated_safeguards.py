@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from oarlock.library.consistency import replica_rules
 from oarlock.library.consistency.repair import Repair
 from oarlock.machine import MachineAdapter
+from oarlock.machine.encoding.graph import Checksums
 from oarlock.machine.snapshots import state_sums
-from oarlock.machine.values.graph import Checksums
 from oarlock.sim.plan import draw
 from oarlock.sim.simulation import Report, Simulation
 from oarlock.sim.workloads.safeguards import Account, Ledger, NewLedger, SafeguardsWorkload

@@ -10,7 +10,7 @@ from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.code_rules import MemberCode, Obstacle, ReplayDiffers
 from oarlock.machine import MachineAdapter, StateMachine, command
-from oarlock.machine.evolution.compatibility import ClassSchema
+from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft import Configuration

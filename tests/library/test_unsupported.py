@@ -12,8 +12,8 @@ import oarlock
 from oarlock.batteries import Counter, List
 from oarlock.client import Client
 from oarlock.machine import MachineAdapter
+from oarlock.machine.encoding.codec import Codec
 from oarlock.machine.values.calls import spec_of
-from oarlock.machine.values.codec import Codec
 
 if TYPE_CHECKING:
     from decimal import Decimal

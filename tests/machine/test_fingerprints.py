@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from oarlock.machine.encoding import unordered_checksum as module
+from oarlock.machine.encoding.pydantic_models import encode_value as encode
+from oarlock.machine.encoding.unordered_checksum import unordered
 from oarlock.machine.fingerprints import REMEMBERED, Fingerprints, first_conflict
-from oarlock.machine.values import unordered_checksum as module
-from oarlock.machine.values.pydantic_models import encode_value as encode
-from oarlock.machine.values.unordered_checksum import unordered
 from tests.settings import scaled
 
 

@@ -11,10 +11,10 @@ import msgspec
 from oarlock.errors import OarlockError
 from oarlock.machine import StateMachine, command, query
 from oarlock.machine.clock import running_extensions
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.copying import deep_copy
 from oarlock.machine.levels import Since
-from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.calls import spec_of
-from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.generics import GenericMachine
 from oarlock.machine.values.items import items_of
 from oarlock.machine.values.loans import Holder, current_loans

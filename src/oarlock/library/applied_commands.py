@@ -19,7 +19,7 @@ from oarlock.errors import UsageError
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.commands import CommandTable
-from oarlock.machine.evolution.compatibility import ClassSchema
+from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.recent_commands import CommandRecord
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import at_version

@@ -16,6 +16,8 @@ from oarlock.machine import MachineAdapter, StateMachine
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.declare import commands_of, kind_of, queries_of
+from oarlock.machine.encoding.codec import Codec
+from oarlock.machine.encoding.pydantic_models import encode_value, from_fields
 from oarlock.machine.values.calls import (
     Call,
     MethodSignature,
@@ -24,9 +26,7 @@ from oarlock.machine.values.calls import (
     encode_decoded,
     spec_of,
 )
-from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.generics import hints_of
-from oarlock.machine.values.pydantic_models import encode_value, from_fields
 
 
 class _Method(NamedTuple):

@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Any
 
-from oarlock.machine.values.atoms import ATOMS
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.values.calls import Call, MethodSignature
-from oarlock.machine.values.pydantic_models import encode_value
 
 SLICE = 1 << 16
 """How many items are encoded at a time, which takes about 10 ms. Fewer are encoded at once."""

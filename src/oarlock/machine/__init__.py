@@ -5,8 +5,8 @@ implements the lower-level `Machine` interface, whose commands are bytes.
 
 Reading order: `declare` (the application's API), `ports` (the runtime's interface), `commands` (which calls
 may enter the log), `dispatcher` (applies entries), `backends` (hold the state), `clock` (the cluster clock)
-and `parts` (nested state machines). Four packages describe themselves: `values`, `evolution`, `snapshots` and
-`built_in`.
+and `parts` (nested state machines). The other packages describe themselves: `encoding`, `evolution` and
+`values`, each of which builds on those before it, and `snapshots`, `built_in` and `executed`.
 
 `versions` supports rolling upgrades of a class, and `levels` those of Oarlock. `topics` says which queries a
 command can affect. `context` fixes the context variables with which the application's code runs.

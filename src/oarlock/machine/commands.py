@@ -24,7 +24,8 @@ from oarlock.machine.built_in.extensions import (
 )
 from oarlock.machine.built_in.sessions import MANAGEMENT, checksum_of
 from oarlock.machine.declare import StateMachine, commands_of, level_of, queries_of, upgrades_of
-from oarlock.machine.evolution.compatibility import ClassSchema, checksum
+from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.evolution.other_versions import OtherVersions
 from oarlock.machine.levels import LEVEL, RELEASES, Since
 from oarlock.machine.parts import OriginalParts, Parts, annotated_parts

@@ -50,8 +50,9 @@ from oarlock.machine.direct_calls import (
     check_no_database_inside,
     refuse_direct_calls,
 )
+from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.error_texts import command_failure
-from oarlock.machine.evolution.compatibility import ClassSchema, checksum
+from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.executed.applying import apply_executed
 from oarlock.machine.executed.causes import Causes
 from oarlock.machine.executed.entries import EXECUTED_PREFIX, FRAGMENT_PREFIX, decode_fragment

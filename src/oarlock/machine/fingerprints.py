@@ -14,10 +14,10 @@ from zlib import crc32
 
 import msgspec
 
-from oarlock.machine.evolution.renames import in_sorted_encoding, with_stored_names
-from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.type_tree import Tree
-from oarlock.machine.values.unordered_checksum import unordered
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.renames import in_sorted_encoding, with_stored_names
+from oarlock.machine.encoding.type_tree import Tree
+from oarlock.machine.encoding.unordered_checksum import unordered
 
 REMEMBERED = 1 << 16
 """Number of log entries whose checksums are kept."""

@@ -27,8 +27,8 @@ from oarlock.host.durability import sync, sync_name
 from oarlock.machine.clock import CommandClock, running_extensions
 from oarlock.machine.declare import StateMachine, hooks_of, kind_of, upgrades_of
 from oarlock.machine.direct_calls import Transactional, nested_database_error
+from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.ports import CaptureFailed
-from oarlock.machine.values.graph import attributes
 from oarlock.machine.versions import at_version, current_version, declared_by
 from oarlock.sqlite.backend import SqliteBackend
 from oarlock.sqlite.capture import DatabaseCapture

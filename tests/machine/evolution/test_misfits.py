@@ -12,9 +12,9 @@ from pydantic import AwareDatetime, BeforeValidator, ConfigDict, Field, create_m
 
 import oarlock
 from oarlock.library.named.client.values import Values
+from oarlock.machine.encoding.codec import Codec
+from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.evolution.findings import Stored, load_stored
-from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.pydantic_models import encode_value
 
 Colour = Enum("Colour", {"RED": "red"})
 

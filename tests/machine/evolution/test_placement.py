@@ -20,8 +20,8 @@ from oarlock.batteries.battery import Stored
 from oarlock.errors import IncompatibleCode
 from oarlock.library.named.client.values import Values
 from oarlock.machine import encode_call
+from oarlock.machine.encoding.details import Details
 from oarlock.machine.evolution.placement import placed
-from oarlock.machine.values.details import Details
 from tests.machine.snapshots.test_derived import Diary, Event, enabled
 from tests.machine.snapshots.test_snapshot import apply, copied
 

@@ -13,11 +13,12 @@ from typing_extensions import TypedDict
 
 from oarlock.errors import IncompatibleCode, UsageError, WrongVersion
 from oarlock.library.named.client.values import Values
-from oarlock.machine.evolution.compatibility import SILENT, ClassSchema, mismatches
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.evolution.compatibility import SILENT, mismatches
+from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.evolution.other_versions import numbers_differently
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.state_names import names_in, with_names_of
-from oarlock.machine.values.pydantic_models import encode_value
 from tests.machine.evolution.test_placement import LIMA, OSLO, machine_with, reread, zones
 from tests.machine.snapshots.test_snapshot import copied
 

@@ -20,11 +20,11 @@ from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
 from oarlock.machine.clock import QueryClock
+from oarlock.machine.encoding.details import Details
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.snapshots.state_sums import comparable, parse_sums
 from oarlock.machine.snapshots.writer import WALKED_BYTES_MAX
 from oarlock.machine.values.calls import decode_call, encode_decoded
-from oarlock.machine.values.details import Details
 from tests.machine.snapshots.test_snapshot import apply, copied
 
 

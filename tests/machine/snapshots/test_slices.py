@@ -17,12 +17,12 @@ from oarlock import StateMachine, after_restore, command
 from oarlock.batteries import Dict, Parts, Queue
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter
+from oarlock.machine.encoding import unordered_checksum
+from oarlock.machine.encoding.graph import Comparison
 from oarlock.machine.snapshots import sliced_state, writer
 from oarlock.machine.snapshots.census import Slicing, weight
 from oarlock.machine.snapshots.state_capture import CapturedPart
 from oarlock.machine.snapshots.writer import StateWriter
-from oarlock.machine.values import unordered_checksum
-from oarlock.machine.values.graph import Comparison
 
 SMALL, NEVER = Slicing(large=0, slice=40), Slicing(large=10**9)
 N = 70

@@ -14,7 +14,7 @@ from tests.polling import PATIENCE
 FORKING = """
 import os, signal, threading
 from oarlock import decoders
-from oarlock.machine.values.type_tree import tree_of
+from oarlock.machine.encoding.type_tree import tree_of
 
 entered, forking, forked = threading.Barrier(3), threading.Event(), threading.Event()
 os.register_at_fork(before=forking.set)  # The latest hook runs first.

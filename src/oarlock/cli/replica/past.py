@@ -47,10 +47,10 @@ from oarlock.machine import CaptureFailed, MachineAdapter, StateMachine
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.built_in.sessions import MANAGEMENT
 from oarlock.machine.commands import CommandTable
+from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.executed.entries import Executed, Subject
 from oarlock.machine.executed.executor import number_in
 from oarlock.machine.values.calls import Call, decode_call
-from oarlock.machine.values.graph import attributes
 from oarlock.machine.versions import mark_of
 from oarlock.raft.types import COMMAND, Entry
 from oarlock.ready.member import instantiate, load_machine

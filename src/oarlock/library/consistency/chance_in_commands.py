@@ -13,11 +13,11 @@ from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from oarlock.machine import MachineAdapter
+from oarlock.machine.encoding.records import Record, Style, style_of
 from oarlock.machine.snapshots.chance import is_source_name
 from oarlock.machine.snapshots.contents import Program, globals_of, package_of
 from oarlock.machine.snapshots.reach import Reach, default_factories
 from oarlock.machine.snapshots.uses import called_as, classes_called_in, codes_in, names_in, paths_in
-from oarlock.machine.values.records import Record, Style, style_of
 
 
 def chance_warnings(adapter: MachineAdapter) -> list[str]:

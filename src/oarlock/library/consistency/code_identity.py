@@ -16,11 +16,11 @@ import msgspec
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.evolution.compatibility import Types
+from oarlock.machine.encoding.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
+from oarlock.machine.encoding.records import Record, Style, style_of
+from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.snapshots.contents import describe, file_of, is_known_library, package_of
 from oarlock.machine.snapshots.reach import default_factories
-from oarlock.machine.values.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
-from oarlock.machine.values.records import Record, Style, style_of
 
 _CONSTANT_VALUES_MAX = 10_000
 

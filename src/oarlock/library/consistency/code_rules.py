@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from oarlock.errors import IncompatibleCode
-from oarlock.machine.evolution.compatibility import ClassSchema
+from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.evolution.other_versions import numbers_differently
 from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.machine.versions import NewerVersion

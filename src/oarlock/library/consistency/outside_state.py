@@ -14,7 +14,8 @@ from typing import Any
 
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.evolution.compatibility import checksum
+from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
+from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.census import weight
 from oarlock.machine.snapshots.contents import (
@@ -34,7 +35,6 @@ from oarlock.machine.snapshots.derived import DerivedPair
 from oarlock.machine.snapshots.reach import Reach
 from oarlock.machine.snapshots.settings import methods_of
 from oarlock.machine.snapshots.uses import Uses
-from oarlock.machine.values.graph import OBJECT, Checksums, caches_of, layout
 
 _VALUES_MAX = 10_000
 """Up to this size, the objects of a global are walked. A larger one is only encoded."""

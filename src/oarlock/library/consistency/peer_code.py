@@ -13,18 +13,12 @@ from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.call_probes import CallProbes
 from oarlock.library.consistency.code_identity import Code
 from oarlock.machine import MachineAdapter
-from oarlock.machine.evolution.compatibility import (
-    SILENT,
-    ClassSchema,
-    Problem,
-    Types,
-    checksum,
-    is_listed,
-    mismatches,
-)
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.evolution.compatibility import SILENT, Problem, mismatches
+from oarlock.machine.evolution.nodes import ClassSchema, Types, is_listed
 from oarlock.machine.evolution.state_names import with_names_of
 from oarlock.machine.values.calls import Call
-from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.results import split_result
 from oarlock.raft import NodeId
 from oarlock.runtime.divergence import agreed_value

@@ -32,11 +32,12 @@ from oarlock.library.consistency.code_rules import ReplayDiffers
 from oarlock.library.consistency.extension_checksums import extension_sums
 from oarlock.machine import CaptureFailed, Command, MachineAdapter
 from oarlock.machine.built_in.extensions import ENABLE
-from oarlock.machine.evolution.compatibility import SILENT, checksum, may_be_silent, mismatches
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.evolution.compatibility import SILENT, may_be_silent, mismatches
 from oarlock.machine.fingerprints import SUM_BYTES, first_conflict
 from oarlock.machine.snapshots.state_sums import LIVE, LOSSY, StateSums, comparable, parse_sums, paths_of
 from oarlock.machine.values.calls import decode_call
-from oarlock.machine.values.pydantic_models import encode_value
 
 _log = logging.getLogger("oarlock.library")
 

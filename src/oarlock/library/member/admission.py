@@ -34,9 +34,9 @@ from oarlock.library.member.reads import Reads
 from oarlock.library.member.replies import AwaitedReply, Reply, Ticket
 from oarlock.machine import encode_keep_alive
 from oarlock.machine.built_in.extensions import NotEnabled
+from oarlock.machine.encoding.reader import ENCODED_TAG
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, decode_call
-from oarlock.machine.values.reader import ENCODED_TAG
 from oarlock.runtime.proposals import settle
 from oarlock.runtime.rollout import Rollout
 

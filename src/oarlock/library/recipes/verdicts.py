@@ -8,7 +8,7 @@ from typing import Any, Literal
 import msgspec
 
 from oarlock.errors import Reject, Retry, WrongVersion
-from oarlock.machine.evolution.compatibility import checksum
+from oarlock.machine.encoding.unordered_checksum import checksum
 
 _log = logging.getLogger("oarlock.library")
 

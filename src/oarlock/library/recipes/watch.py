@@ -19,8 +19,8 @@ from oarlock.host.concurrency.relay import is_inline
 from oarlock.library.access import Access
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.long_polls import digest
+from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.values.calls import decode_call
-from oarlock.machine.values.pydantic_models import encode_value
 
 R = TypeVar("R")
 

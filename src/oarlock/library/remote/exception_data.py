@@ -24,7 +24,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from oarlock.library.type_reference import module_of
-from oarlock.machine.values.graph import attributes
+from oarlock.machine.encoding.graph import attributes
 
 BYTES_MAX = 1 << 16
 """The size limit for the data of one exception."""

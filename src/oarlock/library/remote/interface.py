@@ -21,7 +21,8 @@ from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.byte_commands import MachineCommands
 from oarlock.machine.commands import BoundCommand, CommandTable
 from oarlock.machine.declare import StateMachine, commands_of, kind_of, options_of, queries_of
-from oarlock.machine.evolution.compatibility import ClassSchema, checksum
+from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.parts import by_prefix, parts_by_path
 from oarlock.machine.ports import Machine
 from oarlock.machine.values.calls import spec_of

@@ -11,20 +11,14 @@ from msgspec.structs import replace
 from oarlock.errors import DECODE_ERRORS, WrongVersion
 from oarlock.library.long_polls import digest
 from oarlock.machine.built_in.sessions import checksum_of
-from oarlock.machine.evolution.compatibility import (
-    ClassSchema,
-    Node,
-    Problem,
-    Types,
-    Untranslatable,
-    mismatches,
-)
+from oarlock.machine.encoding.details import Details
+from oarlock.machine.encoding.encoded import Encoded
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.evolution.compatibility import Problem, mismatches
+from oarlock.machine.evolution.nodes import ClassSchema, Node, Types, Untranslatable
 from oarlock.machine.evolution.other_versions import translated_shape
 from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.values.calls import Call, decode_call, encode_decoded
-from oarlock.machine.values.details import Details
-from oarlock.machine.values.encoded import Encoded
-from oarlock.machine.values.pydantic_models import encode_value
 from oarlock.machine.values.results import UnreadableResult, split_result
 
 _log = logging.getLogger("oarlock.library")

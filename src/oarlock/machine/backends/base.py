@@ -11,7 +11,7 @@ from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.evolution.compatibility import Types
+from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.executed.entries import Effects, Executed
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import Capture, Command

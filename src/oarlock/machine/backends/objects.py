@@ -13,8 +13,10 @@ from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.evolution.compatibility import Types, is_listed
-from oarlock.machine.evolution.former_names import DECLARATION, check_former_names, former_names
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.former_names import DECLARATION, check_former_names, former_names
+from oarlock.machine.encoding.graph import caches_of
+from oarlock.machine.evolution.nodes import Types, is_listed
 from oarlock.machine.levels import Since
 from oarlock.machine.parts import by_prefix, replaced_attributes
 from oarlock.machine.ports import Capture, CaptureFailed
@@ -36,9 +38,7 @@ from oarlock.machine.snapshots.state_sums import (
 from oarlock.machine.snapshots.undo import resetting_changes
 from oarlock.machine.snapshots.writer import StateWriter
 from oarlock.machine.values.annotations import annotated_names
-from oarlock.machine.values.atoms import ATOMS
 from oarlock.machine.values.generics import GenericMachine
-from oarlock.machine.values.graph import caches_of
 
 T = TypeVar("T")
 

@@ -27,13 +27,13 @@ from oarlock.machine.built_in.deadlines import Deadlines, FrozenDeadlines
 from oarlock.machine.built_in.lock_table import LockTable, Semaphore
 from oarlock.machine.built_in.tenure import Tenure
 from oarlock.machine.declare import StateMachine, command
-from oarlock.machine.evolution.former_names import current_name
+from oarlock.machine.encoding.codec import Codec
+from oarlock.machine.encoding.encoded import array_header, map_header
+from oarlock.machine.encoding.former_names import current_name
+from oarlock.machine.encoding.pydantic_models import fields_of
 from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.parts import by_prefix
-from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.encoded import array_header, map_header
 from oarlock.machine.values.generics import hints_of
-from oarlock.machine.values.pydantic_models import fields_of
 
 BUILT_IN = "oarlock/"
 """The prefix of the built-in commands. The prefix cannot collide with a method or attribute name."""

@@ -45,10 +45,10 @@ from zlib import adler32, crc32
 import msgspec
 
 from oarlock.errors import Busy, OarlockError, SessionExpired, UsageError, invariant
+from oarlock.machine.encoding.unordered_checksum import unordered
 from oarlock.machine.error_texts import command_failure
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, encode_decoded
-from oarlock.machine.values.unordered_checksum import unordered
 
 SESSIONS_MAX = 10_000
 """Maximum number of open sessions."""

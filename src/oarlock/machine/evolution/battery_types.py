@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from oarlock.machine.evolution.compatibility import Node, Types
+from oarlock.machine.evolution.nodes import Node, Types
 
 BATTERIES = ("Counter", "Dict", "List", "Locks", "Queue", "Set")
 """The kinds of the types that `with_batteries` adds."""

@@ -16,19 +16,18 @@ import msgspec
 from msgspec import Raw
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.evolution.compatibility import Types, Untranslatable, is_listed
-from oarlock.machine.evolution.losses import ABSENT, DESTRUCTIVE, Cause, Loss, Versions
+from oarlock.machine.encoding.codec import Codec, with_text_dates
+from oarlock.machine.encoding.details import Details, with_details
+from oarlock.machine.encoding.encoded import decode_plain
+from oarlock.machine.encoding.losses import ABSENT, DESTRUCTIVE, Cause, Loss, Versions
+from oarlock.machine.encoding.places import Place, place_of
+from oarlock.machine.encoding.pydantic_models import Incomplete, fields_of
+from oarlock.machine.encoding.reader import losses_in
+from oarlock.machine.encoding.round_trip import may_lose_zones
+from oarlock.machine.encoding.warnings import warn_once
 from oarlock.machine.evolution.misfits import misread_numbers
+from oarlock.machine.evolution.nodes import Types, Untranslatable, is_listed
 from oarlock.machine.evolution.placement import placed
-from oarlock.machine.evolution.places import Place, place_of
-from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.details import Details, with_details
-from oarlock.machine.values.encoded import decode_plain
-from oarlock.machine.values.gate import with_text_dates
-from oarlock.machine.values.pydantic_models import Incomplete, fields_of
-from oarlock.machine.values.reader import losses_in
-from oarlock.machine.values.round_trip import may_lose_zones
-from oarlock.machine.values.warnings import warn_once
 
 _encode = msgspec.msgpack.Encoder(
     enc_hook=lambda each: [*each] if type(each) is deque else fields_of(each)

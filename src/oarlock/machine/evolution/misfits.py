@@ -9,16 +9,16 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from oarlock.machine.evolution.losses import ABSENT, DESTRUCTIVE, Loss, Versions, by_key
-from oarlock.machine.evolution.places import Converter, Place, place_of
-from oarlock.machine.evolution.renames import alternative_of, is_ambiguous, tagged_type
-from oarlock.machine.evolution.spelling import number_in
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.encoded import ObjectKey
-from oarlock.machine.values.pydantic_models import encode_value, is_serialized
-from oarlock.machine.values.reader import Reader, losses_in
-from oarlock.machine.values.tags import TAG
-from oarlock.machine.values.type_tree import Kind, Tree
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.encoded import ObjectKey
+from oarlock.machine.encoding.losses import ABSENT, DESTRUCTIVE, Loss, Versions, by_key
+from oarlock.machine.encoding.places import Converter, Place, place_of
+from oarlock.machine.encoding.pydantic_models import encode_value, is_serialized
+from oarlock.machine.encoding.reader import Reader, losses_in
+from oarlock.machine.encoding.renames import alternative_of, is_ambiguous, tagged_type
+from oarlock.machine.encoding.spelling import number_in
+from oarlock.machine.encoding.tags import TAG
+from oarlock.machine.encoding.type_tree import Kind, Tree
 
 
 class Misfit(NamedTuple):

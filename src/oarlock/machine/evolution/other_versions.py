@@ -12,15 +12,11 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Raw
 
-from oarlock.machine.evolution.compatibility import (
-    SILENT,
-    Types,
-    checksum,
-    may_be_silent,
-    mismatches,
-)
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.evolution.compatibility import SILENT, may_be_silent, mismatches
+from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.evolution.translation import Translation
-from oarlock.machine.values.pydantic_models import encode_value
 
 
 def translated_shape(parameters: Types) -> int:

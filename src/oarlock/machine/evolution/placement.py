@@ -23,14 +23,14 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.evolution.compatibility import Untranslatable
-from oarlock.machine.evolution.former_names import current_name, former_names, is_positional
-from oarlock.machine.values.details import Details
-from oarlock.machine.values.encoded import Encoded, Step, tag_of
-from oarlock.machine.values.graph import OBJECT, attributes, layout
-from oarlock.machine.values.pydantic_models import encode_value, fields_of, is_model, is_serialized
-from oarlock.machine.values.tags import OPEN, TAG
-from oarlock.machine.values.unordered_checksum import unordered
+from oarlock.machine.encoding.details import Details
+from oarlock.machine.encoding.encoded import Encoded, Step, tag_of
+from oarlock.machine.encoding.former_names import current_name, former_names, is_positional
+from oarlock.machine.encoding.graph import OBJECT, attributes, layout
+from oarlock.machine.encoding.pydantic_models import encode_value, fields_of, is_model, is_serialized
+from oarlock.machine.encoding.tags import OPEN, TAG
+from oarlock.machine.encoding.unordered_checksum import unordered
+from oarlock.machine.evolution.nodes import Untranslatable
 
 _SEQUENCES = (list, tuple, deque)
 

@@ -14,18 +14,19 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.encoding.former_names import DECLARATION, by_former_names, former_names
+from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.pydantic_models import is_model
+from oarlock.machine.encoding.renames import records_in
+from oarlock.machine.encoding.tags import TAG
+from oarlock.machine.encoding.type_tree import Kind, Tree
 from oarlock.machine.evolution.battery_types import BATTERIES, kind_of_value, with_batteries
-from oarlock.machine.evolution.compatibility import Node, Types, changed_default, field_names, is_listed
-from oarlock.machine.evolution.former_names import DECLARATION, by_former_names, former_names
+from oarlock.machine.evolution.defaults import changed_default
 from oarlock.machine.evolution.misfits import Misfit
-from oarlock.machine.evolution.renames import records_in
+from oarlock.machine.evolution.nodes import Node, Types, field_names, is_listed
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.source_lines import default_of_field, default_of_parameter
 from oarlock.machine.evolution.translation import distinct
-from oarlock.machine.values.graph import attributes
-from oarlock.machine.values.pydantic_models import is_model
-from oarlock.machine.values.tags import TAG
-from oarlock.machine.values.type_tree import Kind, Tree
 from oarlock.machine.versions import declared_by
 
 _RECORDS = ("record", "array")

@@ -16,26 +16,17 @@ import msgspec
 from msgspec import inspect as types
 from msgspec.structs import replace
 
-from oarlock.machine.evolution.compatibility import (
-    Local,
-    Node,
-    Problem,
-    Types,
-    checksum,
-    is_listed,
-    mismatches,
-)
-from oarlock.machine.evolution.converters import has_converter
-from oarlock.machine.evolution.former_names import former_names
-from oarlock.machine.evolution.renames import encode_default
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.converters import has_converter
+from oarlock.machine.encoding.former_names import former_names
+from oarlock.machine.encoding.pydantic_models import encode_value, is_model, is_serialized
+from oarlock.machine.encoding.renames import encode_default
+from oarlock.machine.encoding.type_info import info_of
+from oarlock.machine.encoding.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
+from oarlock.machine.encoding.unordered_checksum import Defaults, checksum
+from oarlock.machine.evolution.compatibility import Problem, mismatches
+from oarlock.machine.evolution.nodes import Local, Node, Types, is_listed
 from oarlock.machine.evolution.wrapped_defaults import is_wrapped, plain_default
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.pydantic_models import encode_value, is_model, is_serialized
-from oarlock.machine.values.type_info import info_of
-from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
-
-Defaults = dict[str, list[int]]
-"""Maps the name of each field or nested state machine to the checksums of its default values."""
 
 _RECORDS = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
 _CONSTRAINTS = ("ge", "gt", "le", "lt", "multiple_of", "pattern", "min_length", "max_length", "tz")
@@ -77,7 +68,7 @@ class Schema:
     Attributes:
         types: The description that is stored and announced.
         classes: The classes with fields that values may contain, apart from those that only Pydantic knows.
-        has_details: Whether values usually have details (`oarlock.machine.values.details`).
+        has_details: Whether values usually have details (`oarlock.machine.encoding.details`).
         validates: Whether decoding runs the application's code, or checks constraints that `types` omits.
         shape: A checksum of the structure. Checksums of two values are comparable only if their schemas have
             the same `shape`.

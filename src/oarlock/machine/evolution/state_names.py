@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from oarlock.machine.evolution.compatibility import ClassSchema, Types
+from oarlock.machine.evolution.nodes import ClassSchema, Types
 
 
 def names_in(state: dict[str, Types]) -> set[tuple[str, str, str]]:

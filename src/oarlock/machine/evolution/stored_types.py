@@ -10,11 +10,11 @@ from msgspec import Raw
 
 from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
-from oarlock.machine.evolution.compatibility import Types
+from oarlock.machine.encoding.reader import ENCODED_TAG, tags_in
+from oarlock.machine.encoding.type_tree import tree_of, with_subclasses
+from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.translation import Translation
-from oarlock.machine.values.reader import ENCODED_TAG, tags_in
-from oarlock.machine.values.type_tree import tree_of, with_subclasses
 
 _KEPT_MAX = 64
 _NO_CLASSES = frozenset[type]()

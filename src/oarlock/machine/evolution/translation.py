@@ -17,31 +17,20 @@ from msgspec.structs import asdict, replace
 
 from oarlock.caching import cached_property
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.evolution.compatibility import (
-    Mismatch,
-    Node,
-    Problem,
-    Types,
-    Untranslatable,
-    alternative,
+from oarlock.machine.encoding.details import Details
+from oarlock.machine.encoding.encoded import Encoded, Step, header, tag_of
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.tags import OPEN, TAG
+from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.evolution.compatibility import Mismatch, Problem, mismatches, moves_names
+from oarlock.machine.evolution.defaults import (
     changed_default,
-    checksum,
-    field_names,
-    hidden_enums,
-    hidden_renumbering,
     invented_default,
-    is_listed,
-    keeps_members,
     known_default,
-    member_value,
-    mismatches,
-    moves_names,
     wrapped_default,
 )
-from oarlock.machine.values.details import Details
-from oarlock.machine.values.encoded import Encoded, Step, header, tag_of
-from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.tags import OPEN, TAG
+from oarlock.machine.evolution.enums import hidden_enums, hidden_renumbering, keeps_members, member_value
+from oarlock.machine.evolution.nodes import Node, Types, Untranslatable, alternative, field_names, is_listed
 
 _RECORDS, _ENUMS = ("record", "array"), ("enum", "flag")
 _MAPS, _ARRAYS = ("record", "map"), ("array", "list", "tuple")

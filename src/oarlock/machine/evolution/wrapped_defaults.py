@@ -13,8 +13,8 @@ from typing import Any
 
 from msgspec import NODEFAULT
 
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.graph import attributes, reachable
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.graph import attributes, reachable
 
 
 def is_wrapped(default: Any) -> bool:

@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.machine.commands import CommandTable
-from oarlock.machine.evolution.compatibility import checksum
+from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.values.calls import Call
 
 

@@ -16,6 +16,8 @@ from typing import Any
 
 import msgspec
 
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.graph import MAP, OBJECT, SEQUENCE, attributes, is_resource, layout
 from oarlock.machine.snapshots.contents import (
     all_attributes,
     is_machine,
@@ -25,8 +27,6 @@ from oarlock.machine.snapshots.contents import (
     walk,
 )
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.graph import MAP, OBJECT, SEQUENCE, attributes, is_resource, layout
 
 Path = tuple[Any, ...]
 """The names of the attributes, the keys and the positions that lead from a state machine to an object."""

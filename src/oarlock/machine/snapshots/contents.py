@@ -22,8 +22,8 @@ from types import (
 from typing import Any
 
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.graph import LEAF, OBJECT, attributes, children, is_resource, layout, reachable
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.graph import LEAF, OBJECT, attributes, children, is_resource, layout, reachable
 
 METHODS = (MethodType, BuiltinFunctionType, MethodWrapperType)
 _STATELESS = ("_thread.lock", "_thread.RLock", "logging.Logger", "logging.LoggerAdapter")

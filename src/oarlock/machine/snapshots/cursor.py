@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.machine.values.encoded import header
+from oarlock.machine.encoding.encoded import header
 
 SLICE_BYTES = 128 << 10
 """A value is *large* if it has more bytes than this. No slice has more."""

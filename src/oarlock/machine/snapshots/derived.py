@@ -14,7 +14,11 @@ from typing import Any
 import msgspec
 
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.evolution.former_names import by_former_names, current_name
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.codec import Codec
+from oarlock.machine.encoding.former_names import by_former_names, current_name
+from oarlock.machine.encoding.graph import Comparison, Difference, attributes, caches_of, holds
+from oarlock.machine.encoding.pydantic_models import fields_of
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.parts import (
     Parts,
@@ -36,11 +40,7 @@ from oarlock.machine.snapshots.copies import copy_of, count_arguments
 from oarlock.machine.snapshots.initial import InitialState
 from oarlock.machine.snapshots.settings import COMMANDS, Changes, checksum_of, mutable_ids
 from oarlock.machine.values.annotations import TYPE_CHECKING_ADVICE, attribute_hints
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.generics import hints_of
-from oarlock.machine.values.graph import Comparison, Difference, attributes, caches_of, holds
-from oarlock.machine.values.pydantic_models import fields_of
 from oarlock.machine.versions import declared_by
 
 _CONTAINERS = (defaultdict, OrderedDict, Counter, deque)

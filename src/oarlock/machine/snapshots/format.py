@@ -10,8 +10,8 @@ from oarlock.errors import IncompatibleCode
 from oarlock.machine.built_in.extensions import StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.context import DecimalSettings
-from oarlock.machine.evolution.compatibility import Types
-from oarlock.machine.evolution.schema import Defaults
+from oarlock.machine.encoding.unordered_checksum import Defaults
+from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.versions import NewerVersion, VersionDeclaration
 

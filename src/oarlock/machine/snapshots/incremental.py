@@ -6,7 +6,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from oarlock.machine.values.atoms import ATOMS
+from oarlock.machine.encoding.atoms import ATOMS
 
 
 class FrozenState(NamedTuple):

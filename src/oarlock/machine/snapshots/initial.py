@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from oarlock.machine.declare import hooks_of
+from oarlock.machine.encoding.graph import LEAF, OBJECT, Difference, attributes, caches_of, layout
 from oarlock.machine.snapshots.anchors import Anchors, set_attributes
 from oarlock.machine.snapshots.contents import (
     Program,
@@ -28,7 +29,6 @@ from oarlock.machine.snapshots.contents import (
 from oarlock.machine.snapshots.copies import copy_of
 from oarlock.machine.snapshots.settings import COMMANDS, Changes, mutable_ids
 from oarlock.machine.snapshots.stand_ins import Trial
-from oarlock.machine.values.graph import LEAF, OBJECT, Difference, attributes, caches_of, layout
 
 _COPIED_MAX = 10_000
 """A cache with more values than this is only copied for code that could change it."""

@@ -7,7 +7,10 @@ from functools import partial
 from typing import Any
 
 from oarlock.machine.declare import hooks_of
-from oarlock.machine.evolution.former_names import by_former_names
+from oarlock.machine.encoding.details import Details
+from oarlock.machine.encoding.former_names import by_former_names
+from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.snapshots import verification
 from oarlock.machine.snapshots.census import Indivisible, Stepwise, repeated_objects
 from oarlock.machine.snapshots.contents import package_of
@@ -20,9 +23,6 @@ from oarlock.machine.snapshots.slice_check import NeedsDetails, SliceCheck, Stil
 from oarlock.machine.snapshots.sliced_state import SlicedState
 from oarlock.machine.snapshots.slicer import Slicer
 from oarlock.machine.snapshots.state_capture import Inspection, ignore_drop
-from oarlock.machine.values.details import Details
-from oarlock.machine.values.graph import attributes
-from oarlock.machine.values.pydantic_models import encode_value
 
 _Sliced = tuple[SlicedState, Details | None]
 

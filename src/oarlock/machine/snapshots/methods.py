@@ -16,9 +16,26 @@ import msgspec
 from oarlock.caching import cached_property
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, UsageError
 from oarlock.machine.declare import StateMachine, kind_of
-from oarlock.machine.evolution.compatibility import Types, checksum
-from oarlock.machine.evolution.renames import has_renamed_keys, rename_to_stored_keys
-from oarlock.machine.evolution.schema import Defaults, Schema, defaults_of
+from oarlock.machine.encoding.codec import Codec, with_text_dates
+from oarlock.machine.encoding.details import details_of, with_details
+from oarlock.machine.encoding.equality import is_equal
+from oarlock.machine.encoding.graph import (
+    caches_of,
+)
+from oarlock.machine.encoding.pydantic_models import Incomplete, encode_value, fields_of, from_fields
+from oarlock.machine.encoding.renames import has_renamed_keys, rename_to_stored_keys
+from oarlock.machine.encoding.round_trip import (
+    compare_models,
+    comparison_for,
+    has_annotated_dates,
+    may_lose_zones,
+    with_zones,
+)
+from oarlock.machine.encoding.scalar_classes import Scalars
+from oarlock.machine.encoding.type_tree import with_subclasses
+from oarlock.machine.encoding.unordered_checksum import Defaults, checksum
+from oarlock.machine.evolution.nodes import Types
+from oarlock.machine.evolution.schema import Schema, defaults_of
 from oarlock.machine.evolution.state_names import names_in
 from oarlock.machine.parts import Parts, is_annotated, parts_of
 from oarlock.machine.snapshots.advice import NEEDS_UPGRADE
@@ -34,24 +51,8 @@ from oarlock.machine.snapshots.state_capture import (
 )
 from oarlock.machine.snapshots.state_sums import columns_of
 from oarlock.machine.values.annotations import signature_of
-from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.details import details_of, with_details
-from oarlock.machine.values.equality import is_equal
-from oarlock.machine.values.gate import ENCODE_ERRORS, with_text_dates
+from oarlock.machine.values.gate import ENCODE_ERRORS
 from oarlock.machine.values.generics import hints_of
-from oarlock.machine.values.graph import (
-    caches_of,
-)
-from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of, from_fields
-from oarlock.machine.values.round_trip import (
-    compare_models,
-    comparison_for,
-    has_annotated_dates,
-    may_lose_zones,
-    with_zones,
-)
-from oarlock.machine.values.scalar_classes import Scalars
-from oarlock.machine.values.type_tree import with_subclasses
 from oarlock.machine.versions import VersionDeclaration, declared_by
 
 VALUES_MAX = 20_000_000

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import count
 
+from oarlock.machine.encoding.details import Details, decode_details
+from oarlock.machine.encoding.encoded import Encoded, Step
 from oarlock.machine.snapshots.format import SnapshotContent
-from oarlock.machine.values.details import Details, decode_details
-from oarlock.machine.values.encoded import Encoded, Step
 
 
 def details_of_part(content: SnapshotContent, path: str) -> Details | None:

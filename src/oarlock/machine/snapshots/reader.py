@@ -12,10 +12,15 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine.built_in.sessions import Sessions
-from oarlock.machine.evolution.compatibility import Types, Untranslatable, checksum, is_listed
+from oarlock.machine.encoding.details import with_details
+from oarlock.machine.encoding.encoded import Encoded, decode_plain
+from oarlock.machine.encoding.losses import Cause, Loss
+from oarlock.machine.encoding.pydantic_models import encode_value, is_model
+from oarlock.machine.encoding.unordered_checksum import checksum, unordered
+from oarlock.machine.encoding.warnings import warn_once
 from oarlock.machine.evolution.findings import Stored, load_stored, refusal_of, unretired
-from oarlock.machine.evolution.losses import Cause, Loss
 from oarlock.machine.evolution.misfits import misfits_in
+from oarlock.machine.evolution.nodes import Types, Untranslatable, is_listed
 from oarlock.machine.evolution.remedies import Remedies
 from oarlock.machine.evolution.state_names import names_in
 from oarlock.machine.evolution.translation import Translation
@@ -34,11 +39,6 @@ from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece
 from oarlock.machine.snapshots.stand_ins import Endless, Trial
 from oarlock.machine.snapshots.state_capture import Drop, ignore_drop
 from oarlock.machine.snapshots.streaming import StateStream, battery_at, read_outline
-from oarlock.machine.values.details import with_details
-from oarlock.machine.values.encoded import Encoded, decode_plain
-from oarlock.machine.values.pydantic_models import encode_value, is_model
-from oarlock.machine.values.unordered_checksum import unordered
-from oarlock.machine.values.warnings import warn_once
 from oarlock.machine.versions import at_version
 
 WHOLE_BYTES_MAX = 256 << 10

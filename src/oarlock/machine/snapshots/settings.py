@@ -7,7 +7,8 @@ from types import BuiltinFunctionType, FunctionType
 from typing import Any
 
 from oarlock.machine.declare import kind_of
-from oarlock.machine.evolution.compatibility import checksum
+from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
+from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.snapshots.contents import (
     Program,
     all_attributes,
@@ -23,7 +24,6 @@ from oarlock.machine.snapshots.contents import (
 )
 from oarlock.machine.snapshots.copies import copy_of
 from oarlock.machine.snapshots.reach import Reach
-from oarlock.machine.values.graph import OBJECT, Checksums, caches_of, layout
 
 COMMANDS = ("command", "upgrade")
 _VALUES_MAX = 100_000

@@ -12,11 +12,11 @@ from copy import copy
 from itertools import islice
 from typing import Any, NamedTuple
 
+from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.records import Style
+from oarlock.machine.encoding.type_tree import Kind, Tree
 from oarlock.machine.snapshots.anchors import set_attribute
 from oarlock.machine.snapshots.census import Indivisible, weight
-from oarlock.machine.values.graph import attributes
-from oarlock.machine.values.records import Style
-from oarlock.machine.values.type_tree import Kind, Tree
 
 Step = str | int
 """The name of an attribute, or a position. In a dictionary, keys and values alternate, as in `Details`."""

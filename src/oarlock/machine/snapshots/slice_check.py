@@ -10,16 +10,16 @@ from itertools import chain
 from types import SimpleNamespace
 from typing import Any
 
-from oarlock.machine.evolution.former_names import by_former_names
+from oarlock.machine.encoding.details import Details, Sharing, details_of, with_details
+from oarlock.machine.encoding.former_names import by_former_names
+from oarlock.machine.encoding.graph import Comparison, attributes, has_identity, layout
+from oarlock.machine.encoding.scalar_classes import Scalars
 from oarlock.machine.snapshots import verification
 from oarlock.machine.snapshots.census import Indivisible
 from oarlock.machine.snapshots.exact_slices import ExactSlices
 from oarlock.machine.snapshots.incremental import is_incremental, own_attributes
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.shells import Path, Shell, at
-from oarlock.machine.values.details import Details, Sharing, details_of, with_details
-from oarlock.machine.values.graph import Comparison, attributes, has_identity, layout
-from oarlock.machine.values.scalar_classes import Scalars
 
 
 class NeedsDetails(Indivisible):

@@ -18,17 +18,17 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.machine.evolution.compatibility import Types
+from oarlock.machine.encoding.codec import Codec
+from oarlock.machine.encoding.details import Details, with_details
+from oarlock.machine.encoding.encoded import Step, header
+from oarlock.machine.encoding.reader import ENCODED_TAG
+from oarlock.machine.encoding.records import Style
+from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
 from oarlock.machine.evolution.findings import Stored, load_stored, unretired
+from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.snapshots.cursor import Cursor
 from oarlock.machine.snapshots.state_capture import Drop
 from oarlock.machine.snapshots.stored_details import StoredDetails
-from oarlock.machine.values.codec import Codec
-from oarlock.machine.values.details import Details, with_details
-from oarlock.machine.values.encoded import Step, header
-from oarlock.machine.values.reader import ENCODED_TAG
-from oarlock.machine.values.records import Style
-from oarlock.machine.values.type_tree import Kind, Tree, tree_of
 
 Route = tuple[str, ...]
 """The names of the fields that lead to a value."""

@@ -8,9 +8,14 @@ from typing import NamedTuple
 from zlib import crc32
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.evolution.schema import Defaults
+from oarlock.machine.encoding.unordered_checksum import (
+    SLICE_BYTES,
+    Defaults,
+    stand_in,
+    total_of,
+    unordered_or_raise,
+)
 from oarlock.machine.snapshots.census import Stepwise
-from oarlock.machine.values.unordered_checksum import SLICE_BYTES, stand_in, total_of, unordered_or_raise
 
 _BLOCK_BYTES = 1 << 16
 
@@ -44,7 +49,7 @@ class SlicedState(NamedTuple):
         return sum(map(len, self.parts()))
 
     def unordered(self, optional: Defaults) -> Stepwise[int]:
-        """Return what `oarlock.machine.values.unordered_checksum.unordered` does for the joined bytes."""
+        """Return what `oarlock.machine.encoding.unordered_checksum.unordered` does for the joined bytes."""
         try:
             return unordered_or_raise((yield from _summarized(self.pieces, optional)), optional)
         except (TypeError, *DECODE_ERRORS):

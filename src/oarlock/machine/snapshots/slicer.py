@@ -14,14 +14,14 @@ from typing import Any, NamedTuple
 
 from msgspec import Raw
 
+from oarlock.machine.encoding.details import Details, add_keys
+from oarlock.machine.encoding.encoded import array_header, map_header
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.type_tree import Tree
 from oarlock.machine.snapshots.census import Indivisible, Stepwise, steady_items, weight
 from oarlock.machine.snapshots.shells import Hole, Path, Shell, alike, at, shell_of, with_value_at
 from oarlock.machine.snapshots.slice_check import SliceCheck
 from oarlock.machine.snapshots.sliced_state import Slice, SlicedContainer, SlicedState
-from oarlock.machine.values.details import Details, add_keys
-from oarlock.machine.values.encoded import array_header, map_header
-from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.type_tree import Tree
 
 _PATH_MAX = 16
 """Containers that lie deeper are not sliced, because each slice repeats the way to its container."""

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from oarlock.machine.values.graph import ORDER, Checksums
+from oarlock.machine.encoding.graph import ORDER, Checksums
 
 K = TypeVar("K")
 
@@ -15,7 +15,7 @@ StateSums = dict[str, int]
 
 In a key, PART is the path of a part, or "" for the state machine itself.
 
-- `PART|COLUMN`: one column of the restored objects (`oarlock.machine.values.graph`).
+- `PART|COLUMN`: one column of the restored objects (`oarlock.machine.encoding.graph`).
 - `PART|ATTRIBUTE#initial`: marks an attribute that has its initial value, which may be a member's setting.
 - `PART|#bytes`: the encoded snapshot. Equal bytes mean equal states, however `restore` arranges them.
 - `PART:SHAPE`: the snapshot of one type as a whole, for Oarlock 0.2 and for states too large to walk.

@@ -10,13 +10,13 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.decoders import msgpack_decoder
+from oarlock.machine.encoding.details import Details, decode_details
+from oarlock.machine.encoding.encoded import Step, header
+from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.snapshots import cursor as cursors
 from oarlock.machine.snapshots.cursor import Cursor
 from oarlock.machine.snapshots.format import SnapshotContent
 from oarlock.machine.snapshots.part_details import is_of_items, renumbered
-from oarlock.machine.values.details import Details, decode_details
-from oarlock.machine.values.encoded import Step, header
-from oarlock.machine.values.pydantic_models import encode_value
 
 _INNER = encode_value("inner")
 _decode_inner = msgpack_decoder(dict[str | int, Details]).decode

@@ -22,7 +22,10 @@ from oarlock.machine.built_in.extensions import (
     load_deadlines,
 )
 from oarlock.machine.declare import hooks_of
-from oarlock.machine.evolution.former_names import by_former_names, current_name
+from oarlock.machine.encoding.encoded import header
+from oarlock.machine.encoding.former_names import by_former_names, current_name
+from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.parts import Parts
 from oarlock.machine.snapshots.cursor import Cursor
@@ -32,9 +35,6 @@ from oarlock.machine.snapshots.initial import machines_in
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece, Route, SliceDecoder
 from oarlock.machine.snapshots.stored_details import stored_details
-from oarlock.machine.values.encoded import header
-from oarlock.machine.values.graph import attributes
-from oarlock.machine.values.pydantic_models import encode_value
 
 _STATE, _TYPES, _DETAILS = map(SnapshotContent.__struct_fields__.index, ("state", "types", "details"))
 _decode_content = msgpack_decoder(SnapshotContent).decode

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from oarlock.machine.encoding.graph import Checksums, attributes
 from oarlock.machine.parts import has_snapshot_methods
 from oarlock.machine.snapshots.contents import is_machine
 from oarlock.machine.snapshots.initial import InitialState
 from oarlock.machine.snapshots.settings import Changes
-from oarlock.machine.values.graph import Checksums, attributes
 
 _VALUES_MAX = 10_000
 """A larger attribute is not compared. It is reset unless the code of the upgrades shows that they keep it."""

@@ -1,7 +1,7 @@
 """Verifies that a snapshot can restore the state, before the log is compacted up to that snapshot.
 
 The check restores the snapshot into a *twin*, a copy of the initial state machine, and compares the twin with
-the original (`oarlock.machine.values.graph`). Decoding the snapshot would not be enough, because only
+the original (`oarlock.machine.encoding.graph`). Decoding the snapshot would not be enough, because only
 `restore` knows how the decoded value is used.
 """
 
@@ -13,11 +13,11 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.graph import RETURNS, Comparison, Difference, attributes, caches_of
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.unordered_checksum import unordered
 from oarlock.machine.snapshots.incremental import own_attributes
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.graph import RETURNS, Comparison, Difference, attributes, caches_of
-from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.unordered_checksum import unordered
 
 
 def distortion(stored: Any, restored: Any, found: Iterable[Difference]) -> str:

@@ -21,10 +21,22 @@ import msgspec
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
-from oarlock.machine.evolution.compatibility import checksum
-from oarlock.machine.evolution.former_names import former_names
-from oarlock.machine.evolution.renames import rename_to_stored_keys
-from oarlock.machine.evolution.schema import Defaults
+from oarlock.machine.encoding.details import Details, details_of, with_details
+from oarlock.machine.encoding.encoded import array_header, map_header
+from oarlock.machine.encoding.former_names import former_names
+from oarlock.machine.encoding.graph import (
+    LEAF,
+    Checksums,
+    Comparison,
+    Difference,
+    TooLarge,
+    attributes,
+    layout,
+)
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.renames import rename_to_stored_keys
+from oarlock.machine.encoding.scalar_classes import Scalars
+from oarlock.machine.encoding.unordered_checksum import Defaults, checksum, in_order, unordered
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots import advice, verification
@@ -53,21 +65,7 @@ from oarlock.machine.snapshots.state_capture import (
     joined,
 )
 from oarlock.machine.snapshots.state_sums import BYTES, StateSums, columns_of
-from oarlock.machine.values.details import Details, details_of, with_details
-from oarlock.machine.values.encoded import array_header, map_header
 from oarlock.machine.values.exactness import Exactness, Proof
-from oarlock.machine.values.graph import (
-    LEAF,
-    Checksums,
-    Comparison,
-    Difference,
-    TooLarge,
-    attributes,
-    layout,
-)
-from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.scalar_classes import Scalars
-from oarlock.machine.values.unordered_checksum import in_order, unordered
 
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
 """Size limits of the batches in which a large collection is encoded.

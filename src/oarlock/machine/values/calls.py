@@ -20,23 +20,25 @@ from msgspec.structs import replace
 from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.direct_calls import Transactional
-from oarlock.machine.evolution.compatibility import Node, Problem, checksum, mismatches
+from oarlock.machine.encoding.details import Details, with_details
+from oarlock.machine.encoding.graph import Comparison
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.reader import tags_in
+from oarlock.machine.encoding.type_tree import with_subclasses
+from oarlock.machine.encoding.unordered_checksum import Defaults, checksum
+from oarlock.machine.encoding.warnings import warn_once
+from oarlock.machine.evolution.compatibility import Problem, mismatches
+from oarlock.machine.evolution.nodes import Node
 from oarlock.machine.evolution.placement import have_moved, placed
-from oarlock.machine.evolution.schema import Defaults, Schema
+from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.wrapped_defaults import unwrap_defaults
 from oarlock.machine.fingerprints import shape_bits
 from oarlock.machine.levels import Since
-from oarlock.machine.values.details import Details, with_details
 from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Passed, Rejected, reason
 from oarlock.machine.values.generics import GenericMachine, hints_of
-from oarlock.machine.values.graph import Comparison
 from oarlock.machine.values.model_calls import ModelCalls
-from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.reader import tags_in
 from oarlock.machine.values.results import Results
-from oarlock.machine.values.type_tree import with_subclasses
 from oarlock.machine.values.usual_calls import CallForm
-from oarlock.machine.values.warnings import warn_once
 
 DEPTH_MAX = 200
 """Maximum nesting depth of an argument, so that copying or comparing it cannot overflow the stack."""
@@ -64,7 +66,7 @@ class MethodSignature:
         results: Encodes, decodes and copies the results.
         defaults: The default values of the fields in the arguments.
         validates: See `Schema.validates`, for the arguments.
-        parameter_types, result_types: See `oarlock.machine.evolution.compatibility`.
+        parameter_types, result_types: See `oarlock.machine.evolution.nodes`.
         shape: A checksum of `parameter_types`; never 0.
         is_built_in: Whether the method is one of a battery that is not subclassed.
     """

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Iterator
 from importlib.util import find_spec
 from typing import Annotated, Any
 
-from oarlock.machine.values.records import Style
-from oarlock.machine.values.tags import SEQUENCES, alternative_for
-from oarlock.machine.values.type_tree import Kind, Tree, with_subclasses
+from oarlock.machine.encoding.records import Style
+from oarlock.machine.encoding.tags import SEQUENCES, alternative_for
+from oarlock.machine.encoding.type_tree import Kind, Tree, with_subclasses
 
 _CHECKS = frozenset(["AfterValidator", "AllowInfNan", "UuidVersion", "_PydanticGeneralMetadata"])
 """The names of the metadata of Pydantic that can judge a valid value."""

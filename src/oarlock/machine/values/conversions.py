@@ -15,15 +15,15 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.graph import LEAF, OBJECT, Comparison, Difference, attributes, layout
-from oarlock.machine.values.pydantic_models import encode_value, is_model
-from oarlock.machine.values.reader import Reader
-from oarlock.machine.values.records import Style, style_of
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.graph import LEAF, OBJECT, Comparison, Difference, attributes, layout
+from oarlock.machine.encoding.pydantic_models import encode_value, is_model
+from oarlock.machine.encoding.reader import Reader
+from oarlock.machine.encoding.records import Style, style_of
+from oarlock.machine.encoding.table_models import is_relationship
+from oarlock.machine.encoding.tags import SEQUENCES, Tagger, alternative_for, is_encodable
+from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
 from oarlock.machine.values.rows import plain_row
-from oarlock.machine.values.table_models import is_relationship
-from oarlock.machine.values.tags import SEQUENCES, Tagger, alternative_for, is_encodable
-from oarlock.machine.values.type_tree import Kind, Tree, tree_of
 
 _ANY = tree_of(Any)
 _ABSENT = object()

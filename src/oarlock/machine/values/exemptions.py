@@ -15,12 +15,12 @@ from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
-from oarlock.machine.evolution.renames import has_renames
-from oarlock.machine.values.atoms import FLOAT_INTEGER_MAX
-from oarlock.machine.values.records import Style
-from oarlock.machine.values.round_trip import is_plain
+from oarlock.machine.encoding.atoms import FLOAT_INTEGER_MAX
+from oarlock.machine.encoding.records import Style
+from oarlock.machine.encoding.renames import has_renames
+from oarlock.machine.encoding.round_trip import is_plain
+from oarlock.machine.encoding.type_tree import Kind, Tree
 from oarlock.machine.values.rows import plain_class
-from oarlock.machine.values.type_tree import Kind, Tree
 
 Test = Callable[[Any], bool]
 _SCALARS = (type(None), bool, int, str, bytes)

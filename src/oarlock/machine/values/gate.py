@@ -1,7 +1,7 @@
 """`Gate`: lets a value pass only if it survives its encoding exactly, or as a listed conversion.
 
 Arguments, results, the items of batteries and the values of named structures all pass a gate. It encodes the
-value, decodes it again, and compares both (`oarlock.machine.values.graph`). If they differ, and no rule of
+value, decodes it again, and compares both (`oarlock.machine.encoding.graph`). If they differ, and no rule of
 `oarlock.machine.values.conversions` explains that, the value is refused. Most values need no comparison,
 because `oarlock.machine.values.exactness` proves that they survive.
 """
@@ -18,22 +18,22 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.encoding.atoms import ATOMS, atoms_in
+from oarlock.machine.encoding.codec import Codec, with_text_dates
+from oarlock.machine.encoding.details import Details, details_of, with_details
+from oarlock.machine.encoding.graph import Comparison, is_plainly_equal
+from oarlock.machine.encoding.pydantic_models import Incomplete, encode_value
+from oarlock.machine.encoding.reader import Reader
+from oarlock.machine.encoding.round_trip import may_lose_zones
+from oarlock.machine.encoding.tags import UnknownClass
+from oarlock.machine.encoding.type_tree import Tree, with_subclasses
+from oarlock.machine.encoding.warnings import has_warned, warn_once
 from oarlock.machine.evolution.schema import Schema
-from oarlock.machine.values.atoms import ATOMS, atoms_in
-from oarlock.machine.values.codec import Codec
 from oarlock.machine.values.constraints import constraints_test, has_only_instances, has_validators
 from oarlock.machine.values.conversions import Change, Conversions, Place, TimeChange
-from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.exactness import Exactness, encode_exact
 from oarlock.machine.values.exemptions import exemption_test
-from oarlock.machine.values.graph import Comparison, is_plainly_equal
-from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of
-from oarlock.machine.values.reader import Reader
-from oarlock.machine.values.round_trip import may_lose_zones
 from oarlock.machine.values.rows import plain_class
-from oarlock.machine.values.tags import UnknownClass
-from oarlock.machine.values.type_tree import Tree, with_subclasses
-from oarlock.machine.values.warnings import has_warned, warn_once
 
 ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
@@ -349,12 +349,6 @@ def _encode(value: Any) -> bytes:
         raise
     except ENCODE_ERRORS as error:
         raise Rejected(reason(error)) from None
-
-
-def with_text_dates(value: Any) -> bytes:
-    """Encode a value with its datetimes as text, which has their UTC offsets. Every release decodes that."""
-    kept = (bytes, bytearray, memoryview)
-    return encode_value(msgspec.to_builtins(value, builtin_types=kept, enc_hook=fields_of))
 
 
 def _differ(value: Any, received: Any) -> bool:

@@ -8,8 +8,8 @@ from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.machine.direct_calls import original_function
+from oarlock.machine.encoding.type_variables import bindings_of, substituted
 from oarlock.machine.values.annotations import TYPE_CHECKING_ADVICE
-from oarlock.machine.values.type_variables import bindings_of, substituted
 
 
 class GenericMachine:

@@ -13,12 +13,12 @@ import msgspec
 from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
+from oarlock.machine.encoding.copying import deep_copy
+from oarlock.machine.encoding.pydantic_models import encode_value, from_fields
+from oarlock.machine.encoding.round_trip import comparison_for, may_lose_zones, with_zones
+from oarlock.machine.encoding.warnings import has_warned, warn_once
 from oarlock.machine.values.calls import MethodSignature, argument_error, is_too_deep
-from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatched, Rejected, Unnamed, reason
-from oarlock.machine.values.pydantic_models import encode_value, from_fields
-from oarlock.machine.values.round_trip import comparison_for, may_lose_zones, with_zones
-from oarlock.machine.values.warnings import has_warned, warn_once
 
 _DEPTH_MAX = 50
 _ITEMS = "_items"

@@ -14,8 +14,8 @@ from uuid import UUID
 
 import msgspec
 
-from oarlock.machine.values.records import Record, Style
-from oarlock.machine.values.type_tree import Kind, Tree, tree_of
+from oarlock.machine.encoding.records import Record, Style
+from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
 
 _LEAVES: dict[str, Any] = {"none": None, "any": Any} | {
     each.__name__.lower(): each

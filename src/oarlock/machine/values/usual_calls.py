@@ -18,9 +18,9 @@ from types import GenericAlias
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from oarlock.decoders import msgpack_decoder
+from oarlock.machine.encoding.pydantic_models import encode_value, from_fields
 from oarlock.machine.levels import Since
 from oarlock.machine.values.model_calls import ModelCalls
-from oarlock.machine.values.pydantic_models import encode_value, from_fields
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ import enum
 import hashlib
 from typing import Any
 
-from oarlock.machine.values.graph import LEAF, MAP, OBJECT, SET, attributes, layout, token
+from oarlock.machine.encoding.graph import LEAF, MAP, OBJECT, SET, attributes, layout, token
 
 _DEPTH_MAX = 30
 _TEXT_MAX = 160

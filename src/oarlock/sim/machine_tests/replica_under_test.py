@@ -22,9 +22,9 @@ from oarlock.machine import Capture, CaptureFailed, Command, MachineAdapter, Sta
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.declare import queries_of
+from oarlock.machine.encoding.round_trip import changed_type
 from oarlock.machine.executed.entries import Diverged
 from oarlock.machine.levels import INITIAL_LEVEL
-from oarlock.machine.values.round_trip import changed_type
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
 from oarlock.sim.machine_tests.databases import (
     SeededExecutor,

@@ -18,7 +18,7 @@ from uuid import UUID
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.machine.values.type_tree import Tree
+from oarlock.machine.encoding.type_tree import Tree
 from oarlock.sim.machine_tests.patterns import draw_match
 
 _WORDS = ("a", "b", "c", "ann", "bob", "oar")

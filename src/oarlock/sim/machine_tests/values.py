@@ -14,10 +14,10 @@ from typing import Any
 from msgspec import NODEFAULT
 
 from oarlock.errors import UsageError
+from oarlock.machine.encoding.pydantic_models import validate_by_name
+from oarlock.machine.encoding.records import Style
+from oarlock.machine.encoding.type_tree import Kind, Tree, subclass_trees, tree_of
 from oarlock.machine.values.constraints import constraints_test
-from oarlock.machine.values.pydantic_models import validate_by_name
-from oarlock.machine.values.records import Style
-from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of
 from oarlock.sim.machine_tests.scalars import Constraints, draw_scalar
 
 _DEPTH_MAX = 3

@@ -18,9 +18,9 @@ from oarlock.machine import CaptureFailed, Command, MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.declare import upgrades_of
+from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.executed.executor import as_logged
 from oarlock.machine.levels import Since
-from oarlock.machine.values.graph import attributes
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite.backend import SqliteBackend
 from oarlock.sqlite.connection import connect

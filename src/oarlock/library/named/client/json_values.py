@@ -25,9 +25,9 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.library.named.client.values import StoredValue, decode_stored
-from oarlock.machine.evolution.compatibility import Types
-from oarlock.machine.values.encoded import Encoded, header
-from oarlock.machine.values.tags import TAG
+from oarlock.machine.encoding.encoded import Encoded, header
+from oarlock.machine.encoding.tags import TAG
+from oarlock.machine.evolution.nodes import Types
 
 DEPTH_MAX = 100
 """Limit on the nesting of a value that is written, so that every client can decode it."""

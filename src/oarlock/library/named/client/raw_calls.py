@@ -15,7 +15,7 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.library.named.client.json_values import read_plain
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine.declare import commands_of
-from oarlock.machine.evolution.compatibility import ClassSchema
+from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.values.calls import decode_call
 
 ADVICE = (

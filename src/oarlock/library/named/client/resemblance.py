@@ -16,8 +16,8 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.library.named.client.json_values import Pairs, Plain
-from oarlock.machine.evolution.compatibility import Node, Types, alternative, tagged_as
-from oarlock.machine.values.tags import OPEN, TAG
+from oarlock.machine.encoding.tags import OPEN, TAG
+from oarlock.machine.evolution.nodes import Node, Types, alternative, tagged_as
 
 _SCALARS: dict[str, Any] = {
     "none": type(None),

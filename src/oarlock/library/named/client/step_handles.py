@@ -24,9 +24,9 @@ from oarlock.library.named.state.steps import LoggedStep, check_count
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
 from oarlock.machine.declare import kind_of, level_of
+from oarlock.machine.encoding.copying import deep_copy
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import MethodSignature, spec_of
-from oarlock.machine.values.copying import deep_copy
 from oarlock.machine.values.results import UnreadableResult
 
 Arguments = TypeVarTuple("Arguments")

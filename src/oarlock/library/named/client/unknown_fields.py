@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from oarlock.host.clock import monotonic
-from oarlock.machine.values.graph import LEAF, layout, reachable
+from oarlock.machine.encoding.graph import LEAF, layout, reachable
 
 _log = logging.getLogger("oarlock.library")
 

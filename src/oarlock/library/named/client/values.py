@@ -13,19 +13,20 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
 from oarlock.library.named.client.unknown_fields import Loss, partial_values, warn_of
 from oarlock.library.recipes.job import items_in_progress
-from oarlock.machine.evolution.compatibility import Types, Untranslatable, checksum
+from oarlock.machine.encoding.codec import was_interrupted
+from oarlock.machine.encoding.details import Details, details_of, with_details
+from oarlock.machine.encoding.losses import Cause
+from oarlock.machine.encoding.losses import Loss as FieldLoss
+from oarlock.machine.encoding.reader import ENCODED_TAG
+from oarlock.machine.encoding.type_tree import Kind, tree_of, with_subclasses
+from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.encoding.warnings import warn_once
 from oarlock.machine.evolution.findings import Stored, load_stored, refusal_of
-from oarlock.machine.evolution.losses import Cause
-from oarlock.machine.evolution.losses import Loss as FieldLoss
+from oarlock.machine.evolution.nodes import Types, Untranslatable
 from oarlock.machine.evolution.placement import placed
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.stored_types import StoredTypes
-from oarlock.machine.values.codec import was_interrupted
-from oarlock.machine.values.details import Details, details_of, with_details
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
-from oarlock.machine.values.reader import ENCODED_TAG
-from oarlock.machine.values.type_tree import Kind, tree_of, with_subclasses
-from oarlock.machine.values.warnings import warn_once
 
 
 class StoredValue(msgspec.Struct, array_like=True):

@@ -15,7 +15,7 @@ from oarlock.library.remote.messages import (
     decode_response,
     frame,
 )
-from oarlock.machine.evolution.compatibility import ClassSchema
+from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.wire.framing import FrameReader
 
 SILENCE_SECONDS = 2.5 * HEARTBEAT_SECONDS

@@ -8,9 +8,9 @@ import pydantic
 import pytest
 
 from oarlock.machine import CaptureFailed
-from oarlock.machine.values.round_trip import compare_models, comparison_for
+from oarlock.machine.encoding.round_trip import compare_models, comparison_for
+from tests.machine.encoding.test_losses import machine as machine
 from tests.machine.evolution.edits import DERIVE, Version, data, model, record, validator
-from tests.machine.evolution.test_losses import machine as machine
 from tests.machine.snapshots.test_streaming import snapshot_of
 
 HEAD = """

@@ -14,13 +14,13 @@ from typing import Any, Literal, get_args, get_origin
 
 import msgspec
 
-from oarlock.machine.evolution.former_names import DECLARATION, check_former_names
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.encoded import ObjectKey, decode_plain
-from oarlock.machine.values.pydantic_models import encode_value, fields_of, is_model
-from oarlock.machine.values.records import Style, style_of
-from oarlock.machine.values.tags import SEQUENCES, TAG, alternative_for, is_default, named
-from oarlock.machine.values.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.encoded import ObjectKey, decode_plain
+from oarlock.machine.encoding.former_names import DECLARATION, check_former_names
+from oarlock.machine.encoding.pydantic_models import encode_value, fields_of, is_model
+from oarlock.machine.encoding.records import Style, style_of
+from oarlock.machine.encoding.tags import SEQUENCES, TAG, alternative_for, is_default, named
+from oarlock.machine.encoding.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
 
 
 def has_renames(tree: Tree) -> bool:

@@ -16,11 +16,11 @@ import msgspec
 from msgspec import inspect as types
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.equality import is_equal
-from oarlock.machine.values.pydantic_models import encode_value, fields_of, is_model
-from oarlock.machine.values.type_info import info_of
-from oarlock.machine.values.type_tree import tree_of
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.equality import is_equal
+from oarlock.machine.encoding.pydantic_models import encode_value, fields_of, is_model
+from oarlock.machine.encoding.type_info import info_of
+from oarlock.machine.encoding.type_tree import tree_of
 
 Comparison = Callable[[Any, Any], str]
 """A function that compares a value with its decoded copy.

@@ -15,13 +15,13 @@ from contextlib import suppress
 from itertools import chain, repeat
 from typing import Any, NamedTuple
 
-from oarlock.machine.evolution.converters import is_passed_on
-from oarlock.machine.evolution.places import Converter, Place
-from oarlock.machine.evolution.spelling import NUMBERS, TIMES, number_in, sketch, spells
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.pydantic_models import fields_of, from_fields
-from oarlock.machine.values.tags import SEQUENCES, TAG
-from oarlock.machine.values.type_tree import Kind, Tree
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.converters import is_passed_on
+from oarlock.machine.encoding.places import Converter, Place
+from oarlock.machine.encoding.pydantic_models import fields_of, from_fields
+from oarlock.machine.encoding.spelling import NUMBERS, TIMES, number_in, sketch, spells
+from oarlock.machine.encoding.tags import SEQUENCES, TAG
+from oarlock.machine.encoding.type_tree import Kind, Tree
 
 ABSENT: Any = object()
 """Stands for an encoding that a value does not have, or for an object that only a serializer knows."""

@@ -21,10 +21,10 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.machine.evolution.former_names import by_former_names, current_name, former_names, is_positional
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.graph import LEAF, MAP, OBJECT, SEQUENCE, SET, attributes, has_identity, layout
-from oarlock.machine.values.scalar_classes import (
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.former_names import by_former_names, current_name, former_names, is_positional
+from oarlock.machine.encoding.graph import LEAF, MAP, OBJECT, SEQUENCE, SET, attributes, has_identity, layout
+from oarlock.machine.encoding.scalar_classes import (
     Scalars,
     enums_by_field,
     lost_class,

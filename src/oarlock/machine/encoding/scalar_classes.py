@@ -13,8 +13,8 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
-from oarlock.machine.values.pydantic_models import is_model
-from oarlock.machine.values.type_tree import Kind, tree_of
+from oarlock.machine.encoding.pydantic_models import is_model
+from oarlock.machine.encoding.type_tree import Kind, tree_of
 
 _NUMBERS: dict[str, Any] = {each.__name__: each for each in (int, float, Decimal)}
 _PLAIN = (str, int, float)

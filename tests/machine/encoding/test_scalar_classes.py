@@ -10,8 +10,8 @@ import pytest
 
 import oarlock
 from oarlock.machine import CaptureFailed
+from tests.machine.encoding.test_losses import machine as machine
 from tests.machine.evolution.edits import Version, data, model, record
-from tests.machine.evolution.test_losses import machine as machine
 from tests.machine.snapshots.test_streaming import loaded, snapshot_of, started
 from tests.polling import until
 from tests.unused import unused_url

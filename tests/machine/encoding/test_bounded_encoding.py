@@ -13,8 +13,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.machine.values.bounded_encoding import encode_within
-from oarlock.machine.values.pydantic_models import encode_value
+from oarlock.machine.encoding.bounded_encoding import encode_within
+from oarlock.machine.encoding.pydantic_models import encode_value
 
 TEXT = "x" * 1000
 

@@ -20,11 +20,11 @@ from uuid import UUID
 
 import msgspec
 
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.pydantic_models import encode_value, fields_of, from_fields
-from oarlock.machine.values.records import Style
-from oarlock.machine.values.round_trip import is_plain
-from oarlock.machine.values.type_tree import Kind, Tree
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.pydantic_models import encode_value, fields_of, from_fields
+from oarlock.machine.encoding.records import Style
+from oarlock.machine.encoding.round_trip import is_plain
+from oarlock.machine.encoding.type_tree import Kind, Tree
 
 TAG = "oarlock/class"
 """The key of a tag. It cannot be the name of a field."""

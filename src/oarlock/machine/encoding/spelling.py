@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from oarlock.machine.values.graph import token
+from oarlock.machine.encoding.graph import token
 
 NUMBERS, TIMES = (int, float, Decimal), (date, time, timedelta)
 _NUMBER = re.compile(r"\s*[-+]?(\d[\d_]*\.?\d*|\.\d+)([eE][-+]?\d{1,4})?\s*")

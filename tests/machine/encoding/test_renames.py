@@ -17,9 +17,9 @@ from oarlock.batteries import Dict, Parts
 from oarlock.errors import UsageError
 from oarlock.library.named.client.values import Values
 from oarlock.machine import MachineAdapter, encode_call
+from oarlock.machine.encoding.graph import Comparison
 from oarlock.machine.parts import name_of_part
 from oarlock.machine.values.calls import spec_of
-from oarlock.machine.values.graph import Comparison
 from tests.machine.evolution.test_placement import OSLO
 from tests.machine.snapshots.test_slices import NEVER, SMALL, snapshot, sums
 from tests.machine.snapshots.test_snapshot import apply

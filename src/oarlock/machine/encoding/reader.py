@@ -19,8 +19,13 @@ from msgspec import Raw, ValidationError
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.evolution.converters import has_own_converter, sees_all_fields
-from oarlock.machine.evolution.losses import (
+from oarlock.machine.encoding import pydantic_models
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.converters import has_own_converter, sees_all_fields
+from oarlock.machine.encoding.copying import deep_copy
+from oarlock.machine.encoding.encoded import decode_plain
+from oarlock.machine.encoding.equality import is_equal
+from oarlock.machine.encoding.losses import (
     ABSENT,
     DESTRUCTIVE,
     Cause,
@@ -29,18 +34,13 @@ from oarlock.machine.evolution.losses import (
     by_key,
     is_destructive,
 )
-from oarlock.machine.evolution.places import Place, place_of
-from oarlock.machine.evolution.renames import with_current_names
-from oarlock.machine.evolution.spelling import folded
-from oarlock.machine.values import pydantic_models
-from oarlock.machine.values.atoms import ATOMS
-from oarlock.machine.values.copying import deep_copy
-from oarlock.machine.values.encoded import decode_plain
-from oarlock.machine.values.equality import is_equal
-from oarlock.machine.values.pydantic_models import Incomplete, encode_value, fields_of, from_fields
-from oarlock.machine.values.records import Style
-from oarlock.machine.values.tags import COLLECTIONS, LITERALS, TAG, VALUE, named
-from oarlock.machine.values.type_tree import Kind, Tree, leaves_of, tree_of
+from oarlock.machine.encoding.places import Place, place_of
+from oarlock.machine.encoding.pydantic_models import Incomplete, encode_value, fields_of, from_fields
+from oarlock.machine.encoding.records import Style
+from oarlock.machine.encoding.renames import with_current_names
+from oarlock.machine.encoding.spelling import folded
+from oarlock.machine.encoding.tags import COLLECTIONS, LITERALS, TAG, VALUE, named
+from oarlock.machine.encoding.type_tree import Kind, Tree, leaves_of, tree_of
 
 ENCODED_TAG = encode_value(TAG)
 _DEPTH_MAX = 200

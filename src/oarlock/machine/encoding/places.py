@@ -5,15 +5,15 @@ from __future__ import annotations
 import enum
 from typing import Any
 
-from oarlock.machine.evolution.converters import (
+from oarlock.machine.encoding.converters import (
     converts_times,
     has_converter,
     has_own_converter,
     is_converter,
     needs_no_coercion,
 )
-from oarlock.machine.values.records import Style, style_of
-from oarlock.machine.values.type_tree import Kind, Tree, tree_of
+from oarlock.machine.encoding.records import Style, style_of
+from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
 
 _KEPT_MAX = 1000
 """How many fields a place remembers. Their names come from stored data."""

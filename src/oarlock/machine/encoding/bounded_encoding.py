@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.msgpack import Encoder
 
-from oarlock.machine.values.pydantic_models import encode_value, fields_of
+from oarlock.machine.encoding.pydantic_models import encode_value, fields_of
 
 _FIRST_MAX = 1 << 15
 """The largest size of the first buffer. Every call fills it with zeros, also for a small value."""

@@ -8,8 +8,8 @@ import msgspec
 from msgspec import Raw
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.tags import TAG
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.tags import TAG
 
 Step = str | int
 """A key of `Details.inner`."""

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import NODEFAULT
 
-from oarlock.machine.evolution.former_names import former_names
-from oarlock.machine.values.pydantic_models import Incomplete, is_model
-from oarlock.machine.values.type_variables import class_hints
+from oarlock.machine.encoding.former_names import former_names
+from oarlock.machine.encoding.pydantic_models import Incomplete, is_model
+from oarlock.machine.encoding.type_variables import class_hints
 
 
 class Style(enum.Enum):

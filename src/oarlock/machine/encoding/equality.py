@@ -14,9 +14,9 @@ from datetime import datetime
 from decimal import Decimal
 from typing import Any
 
-from oarlock.machine.values.graph import MAP, SEQUENCE, SET, attributes, children, layout
-from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.records import style_of
+from oarlock.machine.encoding.graph import MAP, SEQUENCE, SET, attributes, children, layout
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.records import style_of
 
 
 def is_equal(value: Any, copy: Any) -> bool:

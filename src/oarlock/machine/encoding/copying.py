@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
-from oarlock.machine.values.graph import attributes, reachable
+from oarlock.machine.encoding.graph import attributes, reachable
 
 T = TypeVar("T")
 

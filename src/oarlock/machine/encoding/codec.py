@@ -5,19 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 from msgspec import Raw
 
-from oarlock.machine.evolution.renames import (
+from oarlock.machine.encoding.pydantic_models import encode_value, fields_of
+from oarlock.machine.encoding.reader import ENCODED_TAG, Reader, tags_in
+from oarlock.machine.encoding.renames import (
     check_renames,
     has_renames,
     with_current_names,
     with_stored_names,
 )
-from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.reader import ENCODED_TAG, Reader, tags_in
-from oarlock.machine.values.tags import Tagger
-from oarlock.machine.values.type_tree import Tree, check, tree_of, with_subclasses
-from oarlock.machine.values.warnings import warn_once
+from oarlock.machine.encoding.tags import Tagger
+from oarlock.machine.encoding.type_tree import Tree, check, tree_of, with_subclasses
+from oarlock.machine.encoding.warnings import warn_once
 
 
 class Codec:
@@ -31,7 +32,7 @@ class Codec:
         decode_untagged: The quickest way to decode what has no tags. For a type that Oarlock 0.3 knows, it
             ignores tags as that release does.
         has_skipped_validators: Whether `load` has returned a value that a validator rejects.
-        has_renames: Whether a field is stored under another name: see `oarlock.machine.evolution.renames`.
+        has_renames: Whether a field is stored under another name: see `oarlock.machine.encoding.renames`.
         is_extended: Whether the type is one that msgspec alone, and so Oarlock 0.3, cannot decode.
 
     Raises:
@@ -113,6 +114,12 @@ class Codec:
     def keep(self, encoded: bytes | Raw) -> Any:
         """Like `rebuild`, but only for the fields from which validators would take something away."""
         return Reader(verbatim=True, only_losses=True).read(self.tree, encoded)
+
+
+def with_text_dates(value: Any) -> bytes:
+    """Encode a value with its datetimes as text, which has their UTC offsets. Every release decodes that."""
+    kept = (bytes, bytearray, memoryview)
+    return encode_value(msgspec.to_builtins(value, builtin_types=kept, enc_hook=fields_of))
 
 
 def was_interrupted(decode: Callable[[Any], object], encoded: bytes | Raw) -> bool:

@@ -16,9 +16,11 @@ from zlib import crc32
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.evolution.compatibility import checksum
-from oarlock.machine.evolution.schema import Defaults
-from oarlock.machine.values.columns import ROWS_MIN, as_columns
+from oarlock.machine.encoding.columns import ROWS_MIN, as_columns
+from oarlock.machine.encoding.pydantic_models import encode_value
+
+Defaults = dict[str, list[int]]
+"""Maps the name of each field or nested state machine to the checksums of its default values."""
 
 SLICE_BYTES, _SLICE_ITEMS = 1 << 18, 2048
 """Values above this size are decoded incrementally, so that other threads can acquire the GIL."""
@@ -27,6 +29,11 @@ _split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _PAIR = b"\x92"
 """The header of an array of two items."""
 _STAND_IN_CODE, _STAND_IN_MARK = 127, b"oarlock/checksum "
+
+
+def checksum(value: Any) -> int:
+    """Return a value's checksum, which is unaffected by converting the value to builtin types."""
+    return crc32(encode_value(value))
 
 
 def unordered(encoded: bytes | msgspec.Raw, optional: Defaults | None = None) -> int:

@@ -5,10 +5,9 @@ from random import Random
 
 import pytest
 
-from oarlock.machine.evolution.compatibility import checksum
-from oarlock.machine.values import unordered_checksum
-from oarlock.machine.values.pydantic_models import encode_value
-from oarlock.machine.values.unordered_checksum import unordered
+from oarlock.machine.encoding import unordered_checksum
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.unordered_checksum import checksum, unordered
 
 DEFAULTS = {"note": [checksum(None)], "box": [checksum({"note": None, "size": 1})]}
 

@@ -68,7 +68,7 @@ SHUFFLING = Edit(
 )
 WRITER = """
 import pickle, sys
-from tests.machine.evolution.test_losses import HARMLESS, SHUFFLING, written
+from tests.machine.encoding.test_losses import HARMLESS, SHUFFLING, written
 pickle.dump([(edit, written(edit)) for edit in [*HARMLESS.values(), SHUFFLING]], sys.stdout.buffer)
 """
 

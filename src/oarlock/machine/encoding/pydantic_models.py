@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from oarlock.machine.values.table_models import check_loaded, is_sqlmodel, is_table, with_typed_fields
+from oarlock.machine.encoding.table_models import check_loaded, is_sqlmodel, is_table, with_typed_fields
 
 
 class Incomplete(Exception):

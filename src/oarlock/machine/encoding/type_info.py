@@ -6,8 +6,8 @@ from typing import Any
 
 from msgspec import inspect as types
 
-from oarlock.machine.values.records import Style
-from oarlock.machine.values.type_tree import Kind, Tree
+from oarlock.machine.encoding.records import Style
+from oarlock.machine.encoding.type_tree import Kind, Tree
 
 _COLLECTIONS: dict[type, Any] = {
     set: types.SetType,

@@ -19,8 +19,8 @@ import msgspec
 
 from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
-from oarlock.machine.values.pydantic_models import from_fields
-from oarlock.machine.values.records import Record, Style, style_of
+from oarlock.machine.encoding.pydantic_models import from_fields
+from oarlock.machine.encoding.records import Record, Style, style_of
 
 
 class Kind(enum.Enum):
