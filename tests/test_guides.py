@@ -55,8 +55,10 @@ async def test_the_program_for_users_of_etcd3_works(server: str, tmp_path: Path,
 @pytest.mark.processes
 @pytest.mark.parametrize("build", [None, "4f2a9c1"])
 def test_flask_answers_from_the_replicated_state(tmp_path: Path, build: str | None) -> None:
-    before, after = blocks(GUIDE / "library/web.md", "python")[-1].split("shared=True")
-    (tmp_path / "app.py").write_text(f"{before}build={build!r}, shared=True{after}")
+    """The tutorial's application also runs preloaded and with threads, as the guide to web servers says."""
+    _, notes, app, _ = blocks(ROOT / "docs/application.md", "python")
+    (tmp_path / "notes.py").write_text(notes)
+    (tmp_path / "app.py").write_text(app.replace('os.environ["BUILD"]', repr(build)))
     with contextlib.closing(PortReservation()) as ports:
         address = f"{HOST}:{ports.take()}"
         command = "gunicorn --preload --workers 1 --threads 8 app:app --bind"
@@ -69,9 +71,9 @@ def test_flask_answers_from_the_replicated_state(tmp_path: Path, build: str | No
             "SECRET": "s" * 32,
         }
 
-        def ask(method: str, path: str) -> tuple[int, str]:
+        def ask(method: str, path: str, form: bytes | None = None) -> tuple[int, str]:
             """Return status and body; status 0 if the server is not up yet."""
-            request = urllib.request.Request(f"http://{address}/stock/{path}", method=method)
+            request = urllib.request.Request(f"http://{address}{path}", form, method=method)
             try:
                 with urllib.request.urlopen(request, timeout=TIMEOUT) as response:
                     return response.status, response.read().decode()
@@ -82,9 +84,8 @@ def test_flask_answers_from_the_replicated_state(tmp_path: Path, build: str | No
                 return 0, ""
 
         def check() -> None:
-            assert ask("PUT", "oar/5")[0] == 200
-            assert ask("GET", "oar") == (200, "5")
-            assert ask("GET", "boat") == (404, "")
+            assert ask("PUT", "/notes/oars", b"body=oiled") == (200, "saved\n")
+            assert '"body":"oiled"' in ask("GET", "/notes")[1]
 
         with subprocess.Popen(command_line, cwd=tmp_path, env=environment) as server:
             try:

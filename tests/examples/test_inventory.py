@@ -55,7 +55,7 @@ RUN_BY = {
     "docs/guide/library/sync.md": [DOCS],
     "docs/guide/library/test-your-state-machine.md": [DOCS, LIBRARY, LIBRARY, LIBRARY, DOCS],
     "docs/guide/library/transactions.md": [REMOTE] * 3,
-    "docs/guide/library/web.md": ["examples/test_orders.py"] * 7 + [GUIDES],
+    "docs/guide/library/web.md": ["examples/test_orders.py"] * 6,
     "docs/guide/library/work-queue.md": [REMOTE] * 3,
     "docs/guide/server/from-etcd3.md": [OTHER_LIBRARY, GUIDES],
     "docs/guide/server/http.md": ["examples/test_http_guide.py"],

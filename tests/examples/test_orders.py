@@ -46,7 +46,7 @@ PRICE, STOCK = Decimal("19.90"), 1_000_000
 def test_the_guide_quotes_the_example() -> None:
     source = (EXAMPLE / "shop.py").read_text() + (EXAMPLE / "app.py").read_text()
     source += (EXAMPLE / "test_orders.py").read_text()
-    *excerpts, _flask = blocks(ROOT / "docs/guide/library/web.md", "python")
+    excerpts = blocks(ROOT / "docs/guide/library/web.md", "python")
     assert excerpts
     for excerpt in excerpts:
         for paragraph in excerpt.strip().split("\n\n"):
