@@ -14,6 +14,7 @@ FENCE = re.compile(r"^ *```(\w*).*?^ *```", re.MULTILINE | re.DOTALL)
 
 DOCS = "test_docs.py"
 GUIDES = "test_guides.py"
+KILL_ALL = "../benchmarks/kill_all.py"  # test_guides.py runs its trials.
 LIBRARY = "examples/test_library_guides.py"
 OPERATIONS = "test_operations_guides.py"
 REMOTE = "library/remote/test_guides.py"
@@ -24,7 +25,7 @@ RUN_BY = {
     "README.md": [TUTORIAL, DOCS, DOCS, DOCS],
     "docs/application.md": ["examples/test_application.py"] * 4,
     "docs/replicate.md": [TUTORIAL],
-    "docs/start.md": ["ready/test_tutorial.py"] * 2,
+    "docs/start.md": ["ready/tutorial.py"] * 2,
     "docs/guide/backup.md": ["examples/test_application.py"],
     "docs/guide/check-a-history.md": [DOCS],
     "docs/guide/health.md": [OPERATIONS],
@@ -39,7 +40,7 @@ RUN_BY = {
     "docs/guide/library/django.md": [REMOTE] * 4,
     "docs/guide/library/embed.md": [LIBRARY] * 4,
     "docs/guide/library/from-kazoo.md": [OTHER_LIBRARY, REMOTE],
-    "docs/guide/library/from-pysyncobj.md": [OTHER_LIBRARY, GUIDES] * 3 + [LIBRARY] * 2,
+    "docs/guide/library/from-pysyncobj.md": [OTHER_LIBRARY, KILL_ALL] * 3 + [LIBRARY] * 2,
     "docs/guide/library/jobs.md": ["library/named/test_jobs.py"] * 3,
     "docs/guide/library/large-states.md": [LIBRARY],
     "docs/guide/library/leader.md": [LIBRARY] * 3,
@@ -72,6 +73,10 @@ def test_every_program_of_a_guide_is_assigned_to_a_test() -> None:
         if count := sum(language not in NO_PROGRAMS for language in FENCE.findall(page.read_text())):
             found[page.relative_to(ROOT).as_posix()] = count
     assert found == {page: len(files) for page, files in RUN_BY.items()}
-    for files in RUN_BY.values():
-        for file in files:
-            assert (ROOT / "tests" / file).is_file()
+
+
+def test_each_of_those_tests_names_its_page() -> None:
+    for page, files in RUN_BY.items():
+        path_or_stem = re.compile(rf'["/]{(ROOT / page).stem}(\.md)?"')
+        for file in set(files):
+            assert path_or_stem.search((ROOT / "tests" / file).read_text()), f"{file} does not read {page}"
