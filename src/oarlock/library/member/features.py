@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from oarlock.errors import WrongVersion
+from oarlock.errors import RequestTimeout, WrongVersion
 from oarlock.host.advice import wording
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, NotEnabled, encode_enable
@@ -93,27 +93,45 @@ class Features:
             await self._log_first_version()
 
     async def _log_level_or_epoch(self) -> None:
-        runtime, machine, extensions = self._runtime, self._machine, self._machine.extensions
+        runtime, restored = self._runtime, self._restored
         await runtime.barrier()
-        if (restored := self._restored) is None:
-            is_new_database = machine.executor is not None and not extensions.level
-            is_new = is_new_database or (not self._had_data and machine.is_unused)
-            if is_new:
-                await self._await_announcements(self._has_lowest_level)
-            level = machine.commands.lowest_level
-            if is_new and self._has_lowest_level():
-                level = min(self._common_level(), INITIAL_LEVEL)
-                if is_new_database and not extensions.level and self._common_level() >= Since.STATEMENTS:
-                    level = Since.STATEMENTS
-            if extensions.level < level:
-                await runtime.submit(encode_enable(level))
+        if restored is None or self._is_new_database():
+            await self._log_level()
+        if restored is None:
             self._prepared = True
             return
-        if extensions.epoch.cluster_id != runtime.cluster_id:
+        if self._machine.extensions.epoch.cluster_id != runtime.cluster_id:
             await self._begin_epoch(restored)
         restored.forget()
         self._restored, self._prepared = None, True
         await asyncio.sleep(_NOTICE_SECONDS)
+
+    async def _log_level(self) -> None:
+        machine = self._machine
+        is_new = self._is_new_database() or (not self._had_data and machine.is_unused)
+        if is_new:
+            await self._await_announcements(self._has_lowest_level)
+        level = machine.commands.lowest_level
+        if is_new and self._has_lowest_level():
+            level = min(self._common_level(), INITIAL_LEVEL)
+            if self._is_new_database() and self._common_level() >= Since.STATEMENTS:
+                level = Since.STATEMENTS
+        if machine.extensions.level < level:
+            await self._runtime.submit(encode_enable(level))
+
+    def _is_new_database(self) -> bool:
+        """Whether the schema has yet to be logged. An epoch, a version or a lower level would prevent it."""
+        return self._machine.executor is not None and self._machine.executor.is_founding
+
+    async def until_founded(self, timeout: float) -> None:
+        """Wait until a new database has its first level. Raises `RequestTimeout` or `Stopped`."""
+        if self._is_new_database():
+            runtime = self._runtime
+            try:
+                async with asyncio.timeout(timeout):
+                    await runtime.until(lambda: runtime.halted is not None or not self._is_new_database())
+            except TimeoutError:
+                raise RequestTimeout(timeout, False, "the cluster is still starting") from None
 
     def _has_lowest_level(self) -> bool:
         return self._machine.extensions.level <= Since.BUILT_INS
