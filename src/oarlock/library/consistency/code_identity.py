@@ -5,6 +5,7 @@ from __future__ import annotations
 import dis
 import platform
 import sys
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from types import CodeType, FunctionType, ModuleType
@@ -16,6 +17,7 @@ import msgspec
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.encoding.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 from oarlock.machine.encoding.records import Record, Style, style_of
 from oarlock.machine.evolution.nodes import Types
@@ -23,6 +25,7 @@ from oarlock.machine.snapshots.contents import describe, file_of, is_known_libra
 from oarlock.machine.snapshots.reach import default_factories
 
 _CONSTANT_VALUES_MAX = 10_000
+_READS_VERSION = "machine_version"
 
 
 class Code(msgspec.Struct, frozen=True):
@@ -94,6 +97,21 @@ def names_in_commands(adapter: MachineAdapter) -> set[str]:
     _command_checksums(adapter, reach)
     _upgrade_checksum(adapter, reach)
     return reach.names()
+
+
+def command_bodies(adapter: MachineAdapter) -> dict[str, int]:
+    """Return a checksum of each command's code, which no setting and no renamed variable changes.
+
+    A command that asks for the cluster's version is left out, because it knows about its older callers.
+    """
+    reach, bodies = _BodyReach(adapter), {}
+    for name, each in adapter.commands.by_name.items():
+        if not name.startswith(BUILT_IN):
+            texts = set[str]()
+            deque(reach.walk([("", each.method)], None, texts), maxlen=0)
+            if _READS_VERSION not in texts:
+                bodies[name] = crc32(ascii(sorted(texts)).encode())
+    return bodies
 
 
 def _upgrade_checksum(adapter: MachineAdapter, reach: _Reach) -> int:
@@ -214,7 +232,7 @@ class _Reach:
         if code not in self._read:
             steps, names = [], list(code.co_names)
             for each in dis.get_instructions(code):
-                argument = each.arg if each.opcode in dis.haslocal else each.argval
+                argument = self._argument(each, code)
                 if isinstance(argument, CodeType):
                     argument, inner = self._instructions(argument)
                     names += inner
@@ -223,6 +241,9 @@ class _Reach:
                 )
             self._read[code] = str(crc32(ascii(steps).encode())), names
         return self._read[code]
+
+    def _argument(self, instruction: dis.Instruction, code: CodeType) -> Any:
+        return instruction.arg if instruction.opcode in dis.haslocal else instruction.argval
 
 
 class _LogicReach(_Reach):
@@ -247,6 +268,20 @@ class _LogicReach(_Reach):
         yield from (factory for _, factory in default_factories(cls))
         for field in vars(cls).get("__attrs_attrs__", ()):
             yield from filter(None, [field.converter, field.validator])
+
+
+class _BodyReach(_LogicReach):
+    """Also ignores which variables an inner function shares, because those are named and sorted by name."""
+
+    def _instructions(self, code: CodeType) -> tuple[str, list[str]]:
+        text, names = super()._instructions(code)
+        return _READS_VERSION if _READS_VERSION in names else text, names
+
+    def _argument(self, instruction: dis.Instruction, code: CodeType) -> Any:
+        is_variable = instruction.opcode in dis.haslocal or instruction.opcode in dis.hasfree
+        if is_variable and instruction.argval in (*code.co_cellvars, *code.co_freevars):
+            return None
+        return super()._argument(instruction, code)
 
 
 def _is_generated(value: Any) -> bool:

@@ -11,7 +11,7 @@ from oarlock.errors import RequestTimeout, WrongVersion
 from oarlock.library.connections import secret_mismatch
 from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.call_probes import CallProbes
-from oarlock.library.consistency.code_identity import Code
+from oarlock.library.consistency.code_identity import Code, command_bodies
 from oarlock.machine import MachineAdapter
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.unordered_checksum import checksum
@@ -50,6 +50,8 @@ class CodeReport(msgspec.Struct, frozen=True, tag="code"):
     """The sender's code without its parameters, which is only sent to a member with other sources."""
     stands_by: bool = False
     """Whether the sender is only halted because another build is in force."""
+    bodies: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
+    """The sender's `command_bodies`, if it has a database."""
 
 
 class PeerCode:
@@ -91,7 +93,10 @@ class PeerCode:
         self.known = self.uniform = False
         self._configuration = runtime.configuration
         """The configuration as of the latest `_update`."""
+        self._bodies: dict[str, int] = {}
         if machine.executor is not None:
+            self._bodies = command_bodies(machine)
+            machine.executor.signatures.check_sender = self._check_sender
             machine.executor.misreading = self._misreading
         table.on_tick.append(self._tick)
         runtime.startup.require(Step.CLASSES, self._knows_all)
@@ -117,6 +122,7 @@ class PeerCode:
             code.sources,
             details,
             self._runtime.stands_by,
+            self._bodies or msgspec.UNSET,
         )
 
     def _receive(self, sender: NodeId, report: CodeReport) -> None:
@@ -255,6 +261,35 @@ class PeerCode:
             ):
                 return each.text
         return ""
+
+    def _check_sender(self, member: NodeId, call: Call) -> None:
+        """Raise `WrongVersion` if this leader would misread the arguments of a member's call. Thread-safe.
+
+        That member may have checked the call before this one was restarted with other code.
+        """
+        if call.name not in self._differing:
+            return
+        own = self._machine.schema
+        ours, theirs = own.parameters[call.name], self._schemas.get(member, own).parameters.get(call.name)
+        if not theirs:
+            return
+        for each in mismatches(encode_value(call.arguments), ours, theirs):
+            if each.problem is Problem.MISREAD:
+                raise WrongVersion(f"{each.text}. Complete the deployment, or roll it back")
+        for name, meant in zip(ours[0].names, theirs[0].names[: len(call.arguments)], strict=False):
+            # With the same code around it, a parameter with another name has only been renamed.
+            if name != meant and self._has_other_body(member, call.name):
+                raise WrongVersion(
+                    f"{call.name} was edited, and would take the argument {meant!r} as {name!r}. Complete "
+                    "the deployment, or roll it back"
+                )
+
+    def _has_other_body(self, member: NodeId, name: str) -> bool:
+        """Whether a member is known to have other code for a command. Another Python has other bytecode."""
+        report = self._reports.get(member)
+        if report is None or report.bodies is msgspec.UNSET or report.python != self._code.python:
+            return False
+        return name in report.bodies and name in self._bodies and report.bodies[name] != self._bodies[name]
 
     def _misreading(self, member: NodeId, name: str, result: bytes) -> str:
         """Return why a member's caller could not use the result of this leader, or "". Thread-safe."""
