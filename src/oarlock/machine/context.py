@@ -72,12 +72,6 @@ class FixedContext:
         """Call a query with its caller's context variables, except for the decimal context."""
         return copy_context().run(self._call, query, arguments)
 
-    def isolated(self, command: Callable[[], T]) -> T:
-        """Run a command on one member only, in any thread. What it changes in the context ends with it."""
-        context = self.of_commands.copy()
-        context.run(decimal.setcontext, context.run(decimal.getcontext).copy())
-        return context.run(command)
-
     def _call(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         decimal.setcontext(self._decimal.copy())
         return function(*arguments)
@@ -95,6 +89,13 @@ class FixedContext:
             return self.of_commands[variable] is not self._initial.copy().run(variable.get)
         except LookupError:
             return True
+
+
+def isolated(command: Callable[..., T], *arguments: Any) -> T:
+    """Run a command on one member only. What it changes in the current context ends with it."""
+    context = copy_context()
+    context.run(decimal.setcontext, decimal.getcontext().copy())
+    return context.run(command, *arguments)
 
 
 def _decimal_context(settings: DecimalSettings) -> decimal.Context:

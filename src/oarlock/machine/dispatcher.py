@@ -613,6 +613,13 @@ class MachineAdapter:
             self.commands.check_fields(call, target.spec, self.cluster_version.number)
         return target, arguments
 
+    def bind_encoded(self, call: Call, data: bytes) -> tuple[BoundCommand, Sequence[Any]]:
+        """Like `bind`, but decode the arguments of a usual call in one step."""
+        calls, level = self._usual_calls, self.extensions.level
+        usual = calls.decode_stamped(call.tenure, data, level) if call.tenure else calls.decode(data, level)
+        # The method of a usual call would begin a transaction of its own.
+        return self.bind(call) if usual is None else (self.commands.by_name[call.name], usual[1])
+
     def _execute(self, call: Call, command: Command) -> tuple[MethodSignature, Any]:
         """Call the method of a command. Raises `CommandFailed`, or `IncompatibleCode`."""
         index = command.index

@@ -17,6 +17,7 @@ _NEVER_WRITE = {
     *("begin", "commit", "end", "rollback", "savepoint", "release", "attach", "detach", "vacuum", "analyze"),
 }
 """The first words of the statements that change no rows by themselves, or are refused."""
+_ALWAYS_BOUND = frozenset({bytes, float, type(None)})
 _NAMED_PARAMETER = re.compile(r"[:@]|(?<![\w$])\$")
 _TEXT_WITH_BOOLEAN_DEFAULT = re.compile(
     r"alter .* add (?:column )?+\S+ \w*(?:text|char|clob).* default [( ]*(?:true|false)\b"
@@ -94,7 +95,8 @@ def plain_parameters(parameters: Any) -> Sequence[Any] | dict[str, Any]:
     if type(parameters) is tuple:  # The usual parameters need no conversion.
         for value in parameters:
             kind = type(value)
-            if not ((kind is int and -(2**63) <= value < 2**63) or (kind is str and value.isascii())):
+            is_checked = (kind is int and -(2**63) <= value < 2**63) or (kind is str and value.isascii())
+            if not (is_checked or kind in _ALWAYS_BOUND):
                 break
         else:
             return parameters

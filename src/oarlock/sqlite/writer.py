@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Sequence
-from contextlib import closing
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
@@ -108,7 +107,7 @@ class Writer(Connection):
         self.chance.begin(drawn, None, statement.evaluates_definitions)
         self.doom = _UNRECORDED  # Even a stack overflow must not come between a write and its record.
         try:
-            cursor, outcome = self._perform(statement, parameters)
+            rows, columns, count, outcome = self._perform(statement, parameters)
         except (sqlite3.Error, MemoryError) as error:
             if isinstance(error, sqlite3.ProgrammingError):  # Python has refused to run it.
                 self.doom = ""
@@ -123,7 +122,7 @@ class Writer(Connection):
         if outcome[1] >= ROWID_LIMIT or (outcome[1] >= _RANDOM_ROWID_MIN and self._has_high_rowid()):
             self.doom = ROWID_TOO_HIGH
             self.check()
-        return cursor
+        return self._result(rows, columns, count, outcome[1] if count else None)
 
     def _fail(self, cause: BaseException) -> NoReturn:
         """Fail only the running command, if its transaction is going to be rolled back anyway."""
@@ -178,7 +177,7 @@ class Writer(Connection):
         self.chance.begin(None, iter(logged.drawn), statement.evaluates_definitions)
         self._rules.error = None
         try:
-            _, outcome = self._perform(statement, logged.parameters)
+            outcome = self._perform(statement, logged.parameters)[-1]
         except (sqlite3.Error, MemoryError) as error:
             try:
                 self._examine(error)
@@ -194,15 +193,18 @@ class Writer(Connection):
             return f"it changes {outcome[0]} rows instead of {logged.outcome[0]}"
         return "it changes other rows"
 
-    def _perform(self, statement: Statement, parameters: Any) -> tuple[Cursor, Outcome]:
+    def _perform(self, statement: Statement, parameters: Any) -> tuple[list[Any], Any, int, Outcome]:
+        """Return a statement's rows, their description, its `rowcount`, and its outcome for the log."""
         if statement.verb == "alter":
             remove_guards(self.run)  # They would keep a column from being dropped.
         try:
             self._rules.is_logged = True
             cursor, rows = self.raw.execute(statement.sql, parameters), []
             if cursor.description is not None:
-                with closing(cursor):
+                try:
                     rows = cursor.fetchall()
+                finally:
+                    cursor.close()
         finally:
             self._rules.is_logged = False
             self.written.note_statement(statement.sql)
@@ -212,8 +214,7 @@ class Writer(Connection):
         count, rowid = cursor.rowcount, cursor.lastrowid or 0
         if count < 0 and not statement.changes_schema and statement.verb != "pragma":
             [(count,)] = self.run("select changes()")  # `sqlite3` only knows the usual first words.
-        result = self._result(rows, cursor.description, count, rowid if count else None)
-        return result, (max(count, 0), rowid, checksum_of_rows(rows))
+        return rows, cursor.description, count, (max(count, 0), rowid, checksum_of_rows(rows))
 
 
 def _outcome_of(error: BaseException) -> Outcome:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
 
 import msgspec
 
@@ -73,7 +72,7 @@ class Executed(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Identifies the types of the leader's command: see `oarlock.machine.executed.signatures`."""
 
 
-class Effects(NamedTuple):
+class Effects(msgspec.Struct, frozen=True):
     """What a backend has recorded of a transaction."""
 
     body: bytes

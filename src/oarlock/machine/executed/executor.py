@@ -16,6 +16,7 @@ from oarlock.machine.built_in.extensions import BEGIN_EPOCH, BUILT_IN, ENABLE, L
 from oarlock.machine.built_in.sessions import CLOSE, FAILED, KEEP_ALIVE, VALUE, Outcome, Sessions
 from oarlock.machine.built_in.tenure import BEGIN_TENURE, runs_application
 from oarlock.machine.clock import CommandClock
+from oarlock.machine.context import isolated
 from oarlock.machine.executed.causes import text_of
 from oarlock.machine.executed.entries import (
     Effects,
@@ -47,6 +48,7 @@ _RENEWALS = frozenset({KEEP_ALIVE, f"{LOCKS}renew"})
 _CHANGE_THE_RULES = frozenset({ENABLE, BEGIN_EPOCH, BEGIN_TENURE, SWITCH})
 """These commands decide how later calls run, so each is a batch of its own."""
 _UNDECODABLE = Call("oarlock/")
+_FAILURE = Outcome(FAILED, b"")
 
 
 class Batch(msgspec.Struct):
@@ -138,7 +140,7 @@ class Executor:
         if first.name in _CHANGE_THE_RULES:
             return Batch([commands[0]])
         with self._log.draft(lambda: self.should_stop) as draft:
-            return self._run_batch(draft, zip_longest(commands, senders), time)
+            return self._as_command(time, self._run_batch, draft, zip_longest(commands, senders), time)
 
     def _alone(self, subject: Subject, data: bytes, time: int, run: Callable[[], Effects | Failed]) -> Batch:
         began, batch = self.clock(), Batch([])
@@ -151,7 +153,7 @@ class Executor:
             with CommandClock(time, self._adapter.extensions):
                 return function(*arguments)
 
-        return self._adapter.context.isolated(call)
+        return self._adapter.context.of_commands.copy().run(isolated, call)
 
     # ---- Commands
 
@@ -164,7 +166,7 @@ class Executor:
             if call.name in _CHANGE_THE_RULES:
                 break
             if self._is_runnable(call) and _is_first_attempt(sessions, call):
-                effects, outcome = self._as_command(time, self._run, draft, call, data, sender)
+                effects, outcome = isolated(self._run, draft, call, data, sender)
                 began, now = now, self.clock()
                 _add(batch, Subject.COMMAND, data, time, effects, now - began, self.signatures.of(call))
                 if call.session:
@@ -180,17 +182,17 @@ class Executor:
     def _run(
         self, draft: Draft, call: Call, data: bytes, sender: int | None
     ) -> tuple[Effects | Failed, Outcome]:
-        adapter, failure, result = self._adapter, Outcome(FAILED, b""), b""
+        adapter, result = self._adapter, b""
         try:
             if adapter.commands.declared.retired:
                 adapter.commands.check_retired(call.name, adapter.version)
         except WrongVersion as error:
-            return adapter.causes.describe(error), failure
+            return adapter.causes.describe(error), _FAILURE
         try:
-            (self.running, method, spec), arguments = adapter.bind(call)
+            (self.running, method, spec), arguments = adapter.bind_encoded(call, data)
         except BaseException as error:  # A validator can raise anything.
             text = f"this call was not executed, because the leader's code cannot run it: {text_of(error)}"
-            return Failed(Fault.WRONG_VERSION, text), failure
+            return Failed(Fault.WRONG_VERSION, text), _FAILURE
 
         def run() -> bytes:
             nonlocal result
@@ -202,9 +204,9 @@ class Executor:
         try:
             return draft.run(run, data), Outcome(VALUE, result)
         except _UnusableResult as error:
-            return error.args[0], failure
+            return error.args[0], _FAILURE
         except BaseException as error:  # Even `sys.exit` only fails this call.
-            return adapter.causes.describe(error), failure
+            return adapter.causes.describe(error), _FAILURE
 
     # ---- Upgrades
 
