@@ -128,6 +128,17 @@ async def test_only_renewals_pass_a_slow_command_which_nobody_sees(cluster: Clus
     assert runtime.term == term
 
 
+async def test_a_renewal_that_is_sent_between_slow_commands_is_answered_before_them(cluster: Cluster) -> None:
+    _, follower, _ = await by_role(await cluster.start_three(Till, election_timeout=1.0))
+    async with follower.lock("held", ttl=3600) as lock:
+        calls = follower.submit(Till.pay, True), lock._renew(lock._handle), follower.submit(Till.pay)
+        first, renewing, second = map(asyncio.ensure_future, calls)
+        assert await renewing
+        assert (first.done(), second.done()) == (False, False)
+        may_end.set()
+        assert [await first, await second] == await follower.query(Till.receipts)
+
+
 @pytest.mark.parametrize("succeeds", [True, False])
 async def test_held_calls_take_effect_once_across_a_transfer(
     cluster: Cluster, succeeds: bool, monkeypatch: pytest.MonkeyPatch

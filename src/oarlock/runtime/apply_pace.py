@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from oarlock.machine.executed.executor import BATCH_SECONDS
+
 SLICE_SECONDS = 0.035
 """How long a slice should take."""
 _SLICE_UNTRIED, _WINDOW_UNTRIED = 8, 16
@@ -36,10 +38,14 @@ class ApplyPace:
         self._applied_at = self._widened_at = clock()
         self.on_slice: Callable[[float], None] = lambda seconds: None
         self._cost = _COST_MIN
-        """The seconds for one entry. The estimate rises at once, and falls gradually."""
+        """The seconds for applying one entry."""
+        self._leader_cost = _COST_MIN
+        """The seconds for running its command on the leader. They limit the window, but not a slice."""
         self._largest = 0.0
         """The size of the largest recent slice."""
         self._stretch = 1.0
+        self._next_batch_at = self._applied_at
+        """Until then, the leader is probably running another batch, so a wider window would not help."""
 
     @property
     def idle_seconds(self) -> float:
@@ -56,23 +62,34 @@ class ApplyPace:
 
     def applied(self, count: int, seconds: float, lag: int, on_leader: float = 0.0) -> None:
         """Note a slice. `on_leader` is the time for which its commands have run before they were logged."""
-        now, cost = self.clock(), min((seconds + on_leader) / count, _WINDOW_SECONDS)
-        self._cost = max(cost, 0.2 * cost + 0.8 * self._cost, _COST_MIN)
+        now = self.clock()
+        self._cost = _estimate(self._cost, seconds / count)
+        self._leader_cost = _estimate(self._leader_cost, on_leader / count)
         self._largest = max(count, self._largest * (weight := self._weight(now)))
         if self._stretch > 1:
             unused = weight if now - self._widened_at > _WINDOW_SECONDS * _STRETCH_MAX else 1.0
             excused = _IDLE_SHARE * seconds + _LEADER_FACTOR * on_leader
             self._stretch = max(self._stretch * unused - excused / _WINDOW_SECONDS, 1.0)
         self._applied_at = now
+        self._next_batch_at = max(self._next_batch_at, now + min(on_leader, BATCH_SECONDS))
         self._resize()
         self.on_slice(lag * self._cost)
 
     def widen(self) -> None:
         """Note that the window is full, although there is nothing to apply."""
         now = self.clock()
-        idle = min(now - max(self._applied_at, self._widened_at), SLICE_SECONDS)
+        if now < self._next_batch_at:
+            return
+        idle = min(now - max(self._next_batch_at, self._widened_at), SLICE_SECONDS)
         self._stretch, self._widened_at = min(self._stretch + idle / _WINDOW_SECONDS, _STRETCH_MAX), now
         self._resize()
 
     def _resize(self) -> None:
-        self.window = self._stretch * min(_WINDOW_SECONDS / self._cost, _WINDOW_UNTRIED + 8 * self._largest)
+        cost = min(self._cost + self._leader_cost, _WINDOW_SECONDS)
+        self.window = self._stretch * min(_WINDOW_SECONDS / cost, _WINDOW_UNTRIED + 8 * self._largest)
+
+
+def _estimate(cost: float, measured: float) -> float:
+    """Return the next estimate of a cost. It rises at once, and falls gradually."""
+    measured = min(measured, _WINDOW_SECONDS)
+    return max(measured, 0.2 * measured + 0.8 * cost, _COST_MIN)

@@ -95,6 +95,7 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
     deadline: float
     only_in: Term = ANY
     """The only term in which these proposals may be appended."""
+    is_urgent: bool = False
     sent_in: Term = _QUEUED
     batch: int = 0
     """The number of the last `Propose` that carried these proposals; 0 if they were appended locally."""
@@ -148,6 +149,8 @@ class Proposals:
         self._bytes_max = bytes_max
         self._batch_bytes_max = batch_bytes_max
         self._number = 0
+        self.is_urgent: Callable[[bytes], bool] | None = None
+        """Selects the commands that a leader may let overtake. They share no message with the others."""
         self.count = 0
         """The number of pending proposals."""
         self.size = 0
@@ -205,8 +208,9 @@ class Proposals:
         self.size += size
         deadline = now + timeout
         tag = _TAG.pack(self._origin, self._number)
+        is_urgent = self.is_urgent is not None and self.is_urgent(data)
         self._open = self._waiting[tag] = _ProposalBundle(
-            [tag + data], [on_done], [request], timeout, deadline, only_in
+            [tag + data], [on_done], [request], timeout, deadline, only_in, is_urgent
         )
         self.queued.append(tag)
         if deadline < self._expiry.due:
@@ -219,6 +223,8 @@ class Proposals:
         """
         bundle = self._open
         if bundle is None or timeout != bundle.timeout or only_in != bundle.only_in:
+            return False
+        if self.is_urgent is not None and self.is_urgent(data) != bundle.is_urgent:
             return False
         # The last awaited proposal has to wake the ready loop, which the caller only does after an `add`.
         if self.count + 1 == self.awaited:
@@ -376,7 +382,7 @@ class Proposals:
         """
         bundles: dict[bytes, _ProposalBundle] = {}
         commands: list[bytes] = []
-        size = 0
+        size, is_urgent = 0, False
         while self.queued:
             tag = self.queued.popleft()
             bundle = self._waiting.get(tag)
@@ -388,10 +394,10 @@ class Proposals:
                 self._fail(tag, NotLeader)
                 continue
             size += sum(map(len, bundle.commands))
-            if size > self._batch_bytes_max and bundles:
+            if bundles and (size > self._batch_bytes_max or bundle.is_urgent != is_urgent):
                 self.queued.appendleft(tag)
                 break
-            bundles[tag] = bundle
+            bundles[tag], is_urgent = bundle, bundle.is_urgent
             commands += bundle.commands
         return bundles, commands
 

@@ -14,7 +14,7 @@ import msgspec
 
 from oarlock.errors import Busy, NoRoom, OarlockError, RequestError, Stopped, StorageError, UsageError
 from oarlock.machine import Machine
-from oarlock.machine.executed.executor import Executor
+from oarlock.machine.executed.executor import Executor, may_overtake
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
 from oarlock.runtime.addresses import PeerAddresses
@@ -334,6 +334,7 @@ class Runtime:
         )
         if executor is not None:
             self.sequencer = Sequencer(raft, host, applier, executor)
+            self._proposals.is_urgent = may_overtake
         self._ready_loop = ReadyLoop(
             raft,
             host,

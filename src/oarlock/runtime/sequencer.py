@@ -17,7 +17,7 @@ from functools import partial
 from itertools import islice, takewhile
 
 from oarlock.errors import Busy
-from oarlock.machine.executed.executor import LONG_SECONDS, Batch, Executor
+from oarlock.machine.executed.executor import BATCH_SECONDS, Batch, Executor, may_overtake
 from oarlock.raft import NodeId, Raft
 from oarlock.raft.leader_state import LeaderState
 from oarlock.runtime.applier import REST_SECONDS, Applier
@@ -59,6 +59,8 @@ class Sequencer:
         self._leading: LeaderState | None = None
         self._held: deque[tuple[bytes, NodeId]] = deque()
         """The commands with their tags, each with the member that has sent it."""
+        self._renewals: list[tuple[bytes, NodeId]] = []
+        """These only wait until the next batch begins, so that no lease expires behind slow calls."""
         self._held_bytes = 0
         self._batch_end = 0
         """The index of the last entry of the latest batch, or of the no-op that has begun this term."""
@@ -111,15 +113,15 @@ class Sequencer:
     def _hold(self, commands: Sequence[bytes], sender: NodeId) -> bool:
         """Take commands that the core is about to append, and return whether they were taken."""
         self._follow_leadership()
-        if self._held:
-            if self._let_renewals_pass(commands):
-                return False
-        elif not self._must_wait(commands):
+        if not (self._held or self._must_wait(commands)):
             return False
-        size = sum(map(len, commands)) + _CALL_BYTES * len(commands)
+        overtakes = bool(self._held) and self._may_overtake(commands)
+        if overtakes and self._lets_renewals_pass():
+            return False
+        size = _size_of(commands)
         if self._held and self._held_bytes + size > self._raft.config.uncommitted_bytes_max:
             raise Busy(f"{len(self._held)} commands already wait for the leader to run them: retry later")
-        self._held.extend((each, sender) for each in commands)
+        (self._renewals if overtakes else self._held).extend((each, sender) for each in commands)
         self._held_bytes += size
         return True
 
@@ -132,29 +134,21 @@ class Sequencer:
                 return True  # Those entries may raise the feature level.
         return any(executor.needs_state(each[TAG_BYTES:]) for each in commands)
 
-    def _let_renewals_pass(self, commands: Sequence[bytes]) -> bool:
-        """Keep leases from expiring behind slow calls. Return whether all the commands go ahead.
-
-        Once the latest batch is applied, nothing passes, so that the leader catches up with its log.
-        """
+    def _may_overtake(self, commands: Sequence[bytes]) -> bool:
+        """Whether a message may go ahead of the held calls. Its sender expects it to stay in one piece."""
         is_stalled = self._slow is None and not self._batch and self._is_stalled()
-        is_applying = self._applier.is_applying and self.is_behind
-        if not (is_stalled or is_applying or self._slow or self._batch):
-            return False
-        renewals = self._copies_of_renewals(commands, is_stalled=is_stalled)
-        if 0 < len(renewals) < len(commands):
-            self._raft.append_held(renewals, self._raft.now)
-        return len(renewals) == len(commands)
+        return all(may_overtake(each[TAG_BYTES:], is_stalled=is_stalled) for each in commands)
 
-    def _copies_of_renewals(self, commands: Sequence[bytes], *, is_stalled: bool = False) -> list[bytes]:
-        """Return them without their tags. A member expects the commands of one message in their order."""
-        bare = (each[TAG_BYTES:] for each in commands)
-        return [_NO_TAG + each for each in bare if self.executor.may_overtake(each, is_stalled=is_stalled)]
+    def _lets_renewals_pass(self) -> bool:
+        """Between two batches nothing passes, so that the leader catches up with its log."""
+        is_applying = self._applier.is_applying and self.is_behind
+        return bool(is_applying or self._slow or self._batch or self._is_stalled())
 
     def _follow_leadership(self) -> None:
         if (leading := self._raft.leading) is not self._leading:
             self._leading, self._batch_end = leading, 0 if leading is None else leading.first_index
             self._held.clear()
+            self._renewals.clear()
             self._held_bytes = 0
             self._abandon_batch()
 
@@ -174,8 +168,13 @@ class Sequencer:
                 self._batch = self._next_calls()
         elif self.is_due:
             self._run(now)
-        if self._batch and self._leading is not None and self._leading.transfer is None:
-            self._append(self._leading, now)
+        if (leading := self._leading) is None or leading.transfer is not None:
+            return
+        if self._renewals and self._lets_renewals_pass():
+            renewals, self._renewals = self._renewals, []
+            self._release(leading, renewals, [command for command, _ in renewals], now)
+        if self._batch:
+            self._append(leading, now)
 
     def _next_calls(self) -> list[bytes]:
         return [command[TAG_BYTES:] for command, _ in islice(self._held, _BATCH_CALLS_MAX)]
@@ -192,8 +191,6 @@ class Sequencer:
             return self._take_batch()
         self._applier.pause()
         self._slow = asyncio.get_running_loop().create_task(self._finish_slowly())
-        if renewals := self._copies_of_renewals([command for command, _ in self._held]):
-            self._raft.append_held(renewals, now)
 
     def _wait(self, seconds: float) -> bool:
         """Block the event loop for the batch. On virtual time, that lasts until its end."""
@@ -227,7 +224,7 @@ class Sequencer:
     async def _take_turns(self, elapsed: float) -> bool:
         """Let the event loop run, and then wait for the batch. Return whether that has ended."""
         # An ordinary full batch gets the loop's time, as the slices of the applier do.
-        is_ordinary = elapsed < LONG_SECONDS
+        is_ordinary = elapsed < BATCH_SECONDS
         await asyncio.sleep(REST_SECONDS if is_ordinary else _TURN_SECONDS)
         return self._wait(SLICE_SECONDS if is_ordinary else _TURN_SECONDS)
 
@@ -247,11 +244,18 @@ class Sequencer:
             return
         batch, self._batch = self._batch, []
         calls = [self._held.popleft() for _ in batch]
-        self._held_bytes -= sum(len(command) + _CALL_BYTES for command, _ in calls)
-        raft.append_held([call[:TAG_BYTES] + each for (call, _), each in zip(calls, batch, strict=True)], now)
+        entries = [call[:TAG_BYTES] + each for (call, _), each in zip(calls, batch, strict=True)]
+        self._release(leading, calls, entries, now)
         self._batch_end = raft.log.last_index
+
+    def _release(
+        self, leading: LeaderState, calls: list[tuple[bytes, NodeId]], entries: list[bytes], now: float
+    ) -> None:
+        """Log the entries of calls that were held."""
+        self._held_bytes -= _size_of([command for command, _ in calls])
+        self._raft.append_held(entries, now)
         for sender in dict.fromkeys(sender for _, sender in calls):
-            leading.awaited_by(sender, self._batch_end)
+            leading.awaited_by(sender, self._raft.log.last_index)
 
     async def close(self) -> None:
         """Interrupt the running command at its next statements, and wait for its end."""
@@ -259,6 +263,10 @@ class Sequencer:
         if self._slow is not None:
             await asyncio.wait([self._slow])
         self._thread.close()
+
+
+def _size_of(commands: Sequence[bytes]) -> int:
+    return sum(map(len, commands)) + _CALL_BYTES * len(commands)
 
 
 def _report_upgrade(error: Exception) -> None:

@@ -37,14 +37,15 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_BATCH_SECONDS, _BATCH_BYTES = 0.1, 1 << 20
+BATCH_SECONDS, _BATCH_BYTES = 0.2, 1 << 20
 """A batch takes no further call after this time, or from this size. No call runs during its commit, so a
 shorter time would waste more of a busy leader's capacity."""
 LONG_SECONDS = 0.1
 """The statements of a command that has taken so long are applied in a worker thread."""
 _RETRY_SECONDS = 2.0
 """For this long, a failed upgrade is not run again on the same state. Requests pile up while it runs."""
-_RENEWALS = frozenset({KEEP_ALIVE, f"{LOCKS}renew"})
+_RENEWALS = tuple(map(msgspec.msgpack.encode, (KEEP_ALIVE, f"{LOCKS}renew")))
+_PASS_A_STALL = (*_RENEWALS, msgspec.msgpack.encode(BEGIN_TENURE))
 _CHANGE_THE_RULES = frozenset({ENABLE, BEGIN_EPOCH, BEGIN_TENURE, SWITCH})
 """These commands decide how later calls run, so each is a batch of its own."""
 _UNDECODABLE = Call("oarlock/")
@@ -113,11 +114,6 @@ class Executor:
         """Whether a command would run the application's code here."""
         return self._is_runnable(_call_in(command))
 
-    def may_overtake(self, command: bytes, *, is_stalled: bool) -> bool:
-        """Whether a command may be logged before earlier calls. Another build can end a stall."""
-        name = _call_in(command).name
-        return name in _RENEWALS or (is_stalled and name == BEGIN_TENURE)
-
     def _is_runnable(self, call: Call) -> bool:
         is_valid = runs_application(call.name) and not self._adapter.extensions.tenure.voids(call.tenure)
         return is_valid and self.is_active
@@ -160,7 +156,7 @@ class Executor:
     def _run_batch(self, draft: Draft, commands: Iterable[tuple[bytes, int | None]], time: int) -> Batch:
         batch, size, sessions = Batch([]), 0, self._adapter.sessions.disposable(time)
         now = self.clock()
-        deadline = now + _BATCH_SECONDS
+        deadline = now + BATCH_SECONDS
         for data, sender in commands:
             call = _call_in(data)
             if call.name in _CHANGE_THE_RULES:
@@ -240,6 +236,11 @@ def as_logged(adapter: MachineAdapter, command: bytes, time: int) -> Iterator[by
         batch = adapter.executor.execute([command], time)
         yield from batch.fragments
         yield from batch.commands
+
+
+def may_overtake(command: bytes, *, is_stalled: bool = True) -> bool:
+    """Whether a command may be logged before earlier calls. Another build can end a stall."""
+    return command.startswith(_PASS_A_STALL if is_stalled else _RENEWALS, 1)  # An array's header comes first.
 
 
 def number_in(call: Call) -> int:
