@@ -7,11 +7,10 @@ votes, uncommitted entries, disks, pauses, membership, and lagging members.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
-from oarlock.caching import cached_property
-from oarlock.host.advice import GENERAL, READY_MEMBER
 from oarlock.host.lookups import HANGS
+from oarlock.monitoring.cluster_view import ClusterView, would_campaign
 from oarlock.monitoring.findings import Finding as Finding
 from oarlock.monitoring.findings import Severity as Severity
 from oarlock.monitoring.findings import critical, info, warning
@@ -20,8 +19,6 @@ from oarlock.monitoring.ready_findings import member_findings, usage_findings
 from oarlock.raft.reasons import Reason
 from oarlock.runtime.status import (
     AlarmStatus,
-    ConfigurationStatus,
-    MemberStatus,
     PeerProgress,
     Status,
     history_conflict_advice,
@@ -38,7 +35,6 @@ _RECENT_TIMEOUTS = 10.0
 """A rejected vote is reported for this many election timeouts."""
 _BACKLOG_TIMEOUTS = 4
 """A backlog on a link is reported once it has lasted this many election timeouts."""
-_NO_CONFIGURATION = ConfigurationStatus(index=0, committed=True, joint=False, voters=())
 
 
 def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
@@ -47,7 +43,7 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
     Args:
         statuses: each endpoint's status, or the error from querying it.
     """
-    view = _ClusterView(statuses)
+    view = ClusterView(statuses)
     checks = (
         _unreachable,
         _not_queried,
@@ -79,104 +75,10 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
     return sorted(findings, key=lambda finding: -finding.severity)
 
 
-def _are_strangers(one: Status, other: Status) -> bool:
-    ids = {status.history.id for status in (one, other) if status.history and status.history.id}
-    return one.cluster_id != other.cluster_id or len(ids) > 1
-
-
-def _would_campaign(status: Status) -> bool:
-    """Return whether a member forgets a silent leader. A learner does not, nor a voter whose disk hangs."""
-    return not (status.learner or status.disk.stalled)
-
-
-class _ClusterView:
-    """The statuses of all members of a cluster, combined for the checks of `oarlock doctor`."""
-
-    def __init__(self, statuses: Mapping[str, Status | str]) -> None:
-        answers = [status for status in statuses.values() if isinstance(status, Status)]
-        self.silent = {endpoint: error for endpoint, error in statuses.items() if isinstance(error, str)}
-        self.answers = answers
-        self.has_ready_members = any(
-            status.ready is not None or status.certificate_days is not None for status in answers
-        )
-        self.words = READY_MEMBER if self.has_ready_members else GENERAL
-        serving = [status for status in answers if status.state == "serving"]
-        self.strangers = [status for status in serving if _are_strangers(status, serving[0])]
-        """The members of other histories than the first endpoint's. Their IDs and terms mean nothing here."""
-        self.by_id = {status.id or status.name: status for status in answers if status not in self.strangers}
-        """The members that responded."""
-        participating = [
-            status
-            for status in self.by_id.values()
-            if status.state in ("serving", "bootstrapping") and not (status.removed or status.failed)
-        ]
-        known = [status.configuration for status in participating if status.configuration.voters]
-        self.configuration = max(known, key=lambda each: each.index, default=_NO_CONFIGURATION)
-        self.halves = [half for half in (self.configuration.voters, self.configuration.outgoing) if half]
-        """The voter sets in which a majority is required; there are two during joint consensus."""
-        self.members = {member.id: member for member in self.configuration.members}
-        self._of_url = {url: member for member in self.members.values() for url in member.client_urls}
-        leaders = [status for status in participating if status.role == "leader"]
-        self.leader: Status | None = max(leaders, key=lambda status: status.term, default=None)
-        self.participating = participating
-        """The statuses of the participating members."""
-
-    def member_at(self, endpoint: str) -> MemberStatus | None:
-        """Return the member that has this client address."""
-        of_url = self._of_url
-        return of_url.get(endpoint) or of_url.get(f"http://{endpoint}") or of_url.get(f"https://{endpoint}")
-
-    @cached_property
-    def not_queried(self) -> list[str]:
-        """The members that were not queried, because they have published no client address."""
-        if any(self.member_at(endpoint) is None for endpoint in self.silent):
-            return []  # one of these addresses may be theirs
-        return [
-            id_ for id_, member in self.members.items() if not member.client_urls and id_ not in self.by_id
-        ]
-
-    def name(self, member_id: str) -> str:
-        member = self.members.get(member_id)
-        return f"{member.name} ({member_id})" if member is not None and member.name else member_id
-
-    def names(self, ids: Iterable[str]) -> str:
-        return ", ".join(self.name(member_id) for member_id in ids)
-
-    def follower_of_silent_leader(self) -> Status | None:
-        """Return a member that is in contact with a leader whose own status is missing.
-
-        That proves a quorum: a leader without one steps down, and its followers then forget it.
-        """
-        term = max((status.term for status in self.participating), default=0)
-        for status in self.participating:
-            if (
-                _would_campaign(status)
-                and status.term == term
-                and status.leader in self.silent_peers_of(status)
-            ):
-                return status
-        return None
-
-    def silent_peers_of(self, status: Status) -> set[str]:
-        """Return the members whose status is missing, although this member is connected to them."""
-        connected = {peer.id for peer in status.peers if peer.connection and peer.connection.connected}
-        return connected - self.by_id.keys()
-
-    def progressing(self) -> bool:
-        """Return whether there is a leader in contact with a quorum."""
-        leader = self.leader
-        if leader is None:
-            return False
-        limit = 2 * leader.election_timeout
-        heard = {peer.id for peer in leader.peers if peer.progress and peer.progress.heard_age < limit}
-        heard.add(leader.id)
-        return all(2 * sum(voter in heard for voter in half) > len(half) for half in self.halves)
-
-
 # ---- Reachability
 
 
-def _unreachable(view: _ClusterView) -> Iterator[Finding]:
+def _unreachable(view: ClusterView) -> Iterator[Finding]:
     for endpoint, problem in view.silent.items():
         member = view.member_at(endpoint)
         who = f"member {view.name(member.id)} at {endpoint}" if member is not None else endpoint
@@ -194,7 +96,7 @@ def _unreachable(view: _ClusterView) -> Iterator[Finding]:
         )
 
 
-def _not_queried(view: _ClusterView) -> Iterator[Finding]:
+def _not_queried(view: ClusterView) -> Iterator[Finding]:
     if view.not_queried:
         yield info(
             f"not queried, because they have published no client address: {view.names(view.not_queried)}",
@@ -202,7 +104,7 @@ def _not_queried(view: _ClusterView) -> Iterator[Finding]:
         )
 
 
-def _ready_members(view: _ClusterView) -> Iterator[Finding]:
+def _ready_members(view: ClusterView) -> Iterator[Finding]:
     latest_first = sorted(view.participating, key=lambda status: -status.applied_index)
     if usages := [status.ready.usage for status in latest_first if status.ready and status.ready.usage]:
         yield from (finding for _, finding in usage_findings(usages[0]))
@@ -221,7 +123,7 @@ def _ready_members(view: _ClusterView) -> Iterator[Finding]:
         yield from (finding for _, finding in member_findings(status, name))
 
 
-def _stopped(view: _ClusterView) -> Iterator[Finding]:
+def _stopped(view: ClusterView) -> Iterator[Finding]:
     for status in view.by_id.values():
         if status.failed:
             yield warning(
@@ -241,7 +143,7 @@ _WAITING = {
 """Advice for the operator, for each life cycle state in which a member does not participate in Raft."""
 
 
-def _waiting(view: _ClusterView) -> Iterator[Finding]:
+def _waiting(view: ClusterView) -> Iterator[Finding]:
     advice = _WAITING | {"serving": history_conflict_advice(view.words)}
     for status in view.by_id.values():
         if status.waiting and not status.failed:
@@ -254,7 +156,7 @@ def _waiting(view: _ClusterView) -> Iterator[Finding]:
             )
 
 
-def _conflicts(view: _ClusterView) -> Iterator[Finding]:
+def _conflicts(view: ClusterView) -> Iterator[Finding]:
     advice = history_conflict_advice(view.words)
     for status in view.strangers:
         if status.history is not None:
@@ -265,7 +167,7 @@ def _conflicts(view: _ClusterView) -> Iterator[Finding]:
             yield critical(f"{view.name(status.id)} reports that {conflict.text}", advice, status.id)
 
 
-def _quarantines(view: _ClusterView) -> Iterator[Finding]:
+def _quarantines(view: ClusterView) -> Iterator[Finding]:
     for status in view.by_id.values():
         for data in status.quarantined:
             # A member that ran apart from its cluster may have acknowledged writes that are only here.
@@ -279,7 +181,7 @@ def _quarantines(view: _ClusterView) -> Iterator[Finding]:
             )
 
 
-def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
+def _quorum_lost(view: ClusterView) -> Iterator[Finding]:
     if view.progressing() or view.strangers:  # with two histories, the advice is to choose one
         return
     if (follower := view.follower_of_silent_leader()) is not None:
@@ -302,7 +204,7 @@ def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
         running = [voter for voter in absent if voter in connected]
         if len(running) < lacking:
             advice = _advice_about_lost_members(view)
-        elif any(map(_would_campaign, view.participating)):
+        elif any(map(would_campaign, view.participating)):
             advice = (
                 f"a member is still connected to {view.names(running)}: check whether a process hangs or is "
                 "paused, and start the members that are down"
@@ -317,7 +219,7 @@ def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
         )
 
 
-def _advice_about_lost_members(view: _ClusterView) -> str:
+def _advice_about_lost_members(view: ClusterView) -> str:
     undo = ""
     if any(status.state == "suspect" for status in view.by_id.values()):
         undo = (
@@ -333,7 +235,7 @@ def _advice_about_lost_members(view: _ClusterView) -> str:
 # ---- The leader
 
 
-def _no_leader(view: _ClusterView) -> Iterator[Finding]:
+def _no_leader(view: ClusterView) -> Iterator[Finding]:
     of_term: dict[int, set[str]] = {}
     for status in view.participating:
         if status.leader:
@@ -358,7 +260,7 @@ def _no_leader(view: _ClusterView) -> Iterator[Finding]:
         yield from _vote_rejections(view, status)
 
 
-def _vote_rejections(view: _ClusterView, status: Status) -> Iterator[Finding]:
+def _vote_rejections(view: ClusterView, status: Status) -> Iterator[Finding]:
     for vote in status.votes:
         if vote.granted or vote.age > _RECENT_TIMEOUTS * status.election_timeout:
             continue
@@ -398,7 +300,7 @@ _ALARMS = {
 _DISPUTED = AlarmStatus("CORRUPT", "0")
 
 
-def _alarms(view: _ClusterView) -> Iterator[Finding]:
+def _alarms(view: ClusterView) -> Iterator[Finding]:
     for alarm in sorted({alarm for status in view.participating for alarm in status.alarms}, key=str):
         text, advice = _ALARMS.get(alarm.name, ("has an alarm", "see `oarlock alarm list`"))
         if alarm == _DISPUTED:
@@ -411,7 +313,7 @@ def _alarms(view: _ClusterView) -> Iterator[Finding]:
         yield critical(f"{alarm.name}: {view.name(alarm.member)} {text}", advice, alarm.member)
 
 
-def _differences(view: _ClusterView) -> Iterator[Finding]:
+def _differences(view: ClusterView) -> Iterator[Finding]:
     found = [status.difference for status in view.participating if status.difference is not None]
     advice = (
         "a command must do the same on every member: correct it, and change its code only with "
@@ -424,7 +326,7 @@ def _differences(view: _ClusterView) -> Iterator[Finding]:
             yield warning(f"the replicas of the state machine differ: {text}", advice)
 
 
-def _machines(view: _ClusterView) -> Iterator[Finding]:
+def _machines(view: ClusterView) -> Iterator[Finding]:
     for status in view.participating:
         name, machine = view.name(status.id), status.machine
         if machine is None:
@@ -440,7 +342,7 @@ def _machines(view: _ClusterView) -> Iterator[Finding]:
             yield info(text, "they are backups: remove them if you do not need them", status.id)
 
 
-def _snapshots(view: _ClusterView) -> Iterator[Finding]:
+def _snapshots(view: ClusterView) -> Iterator[Finding]:
     for status in view.participating:
         machine = status.machine
         if machine is not None and machine.halted:
@@ -450,7 +352,7 @@ def _snapshots(view: _ClusterView) -> Iterator[Finding]:
             yield warning(text, "fix the cause: the log grows until a snapshot succeeds", status.id)
 
 
-def _backups(view: _ClusterView) -> Iterator[Finding]:
+def _backups(view: ClusterView) -> Iterator[Finding]:
     known = {it.id: it.machine.backups for it in view.participating if it.machine and it.machine.backups}
     for member, backups in known.items():
         if backups.overdue:
@@ -465,7 +367,7 @@ def _backups(view: _ClusterView) -> Iterator[Finding]:
         yield warning(f"no automatic restore is possible, because {conflict}", advice)
 
 
-def _builds(view: _ClusterView) -> Iterator[Finding]:
+def _builds(view: ClusterView) -> Iterator[Finding]:
     builds = [each.machine.build for each in view.participating if each.machine and each.machine.build]
     if not builds:
         return
@@ -485,7 +387,7 @@ def _builds(view: _ClusterView) -> Iterator[Finding]:
         yield info(text, "complete the deployment, or roll it back")
 
 
-def _versions(view: _ClusterView) -> Iterator[Finding]:
+def _versions(view: ClusterView) -> Iterator[Finding]:
     machine = None if view.leader is None else view.leader.machine
     if machine is None or max(machine.members.values(), default=0) <= machine.version:
         return
@@ -504,7 +406,7 @@ def _versions(view: _ClusterView) -> Iterator[Finding]:
 # ---- Commits and disks
 
 
-def _blocked_commits(view: _ClusterView) -> Iterator[Finding]:
+def _blocked_commits(view: ClusterView) -> Iterator[Finding]:
     """Find followers that block commits by failing to acknowledge entries."""
     leader = view.leader
     if leader is None:
@@ -549,7 +451,7 @@ def _blocked_commits(view: _ClusterView) -> Iterator[Finding]:
         )
 
 
-def _slow_links(view: _ClusterView) -> Iterator[Finding]:
+def _slow_links(view: ClusterView) -> Iterator[Finding]:
     leader = view.leader
     if leader is None:
         return
@@ -565,7 +467,7 @@ def _slow_links(view: _ClusterView) -> Iterator[Finding]:
             )
 
 
-def _disks(view: _ClusterView) -> Iterator[Finding]:
+def _disks(view: ClusterView) -> Iterator[Finding]:
     for status in view.participating:
         disk = status.disk
         if disk.blocked or disk.full:
@@ -602,7 +504,7 @@ def _disks(view: _ClusterView) -> Iterator[Finding]:
             )
 
 
-def _pauses(view: _ClusterView) -> Iterator[Finding]:
+def _pauses(view: ClusterView) -> Iterator[Finding]:
     for status in view.participating:
         yield from pause_findings(status, view.name(status.id))
 
@@ -610,7 +512,7 @@ def _pauses(view: _ClusterView) -> Iterator[Finding]:
 # ---- Membership and connections
 
 
-def _membership(view: _ClusterView) -> Iterator[Finding]:
+def _membership(view: ClusterView) -> Iterator[Finding]:
     for status in view.by_id.values():
         if status.removed:
             yield warning(
@@ -645,7 +547,7 @@ def _membership(view: _ClusterView) -> Iterator[Finding]:
         )
 
 
-def _lagging(view: _ClusterView) -> Iterator[Finding]:
+def _lagging(view: ClusterView) -> Iterator[Finding]:
     leader = view.leader
     if leader is None or not view.halves:
         return
@@ -683,7 +585,7 @@ def _share(progress: PeerProgress) -> str:
     return f"{progress.snapshot_received} of {progress.snapshot_size} bytes"
 
 
-def _lookups(view: _ClusterView) -> Iterator[Finding]:
+def _lookups(view: ClusterView) -> Iterator[Finding]:
     """Find the names whose lookups hang on a member, even those of peers that are down."""
     for status in view.by_id.values():
         for peer in status.peers:
@@ -696,7 +598,7 @@ def _lookups(view: _ClusterView) -> Iterator[Finding]:
                 )
 
 
-def _connections(view: _ClusterView) -> Iterator[Finding]:
+def _connections(view: ClusterView) -> Iterator[Finding]:
     """Find missing connections between members, ignoring members already reported as unreachable."""
     dead = {finding.member for finding in _unreachable(view)}
     for status in view.participating:
@@ -711,9 +613,3 @@ def _connections(view: _ClusterView) -> Iterator[Finding]:
                     "check that the member runs, that its peer URL is right, and that no firewall blocks it",
                     peer.id,
                 )
-
-
-def leader_among(statuses: Mapping[str, Status | str]) -> tuple[Status | None, bool]:
-    """Return the status of the leader, if any, and whether it is in contact with a quorum."""
-    view = _ClusterView(statuses)
-    return view.leader, view.progressing()

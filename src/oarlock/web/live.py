@@ -17,7 +17,8 @@ from typing import Any, Final
 
 import msgspec
 
-from oarlock.monitoring.doctor import Finding, Severity, diagnose, leader_among
+from oarlock.monitoring.cluster_view import ClusterView
+from oarlock.monitoring.doctor import Finding, Severity, diagnose
 from oarlock.rpc.http2.exchange import Exchange, Handler
 from oarlock.runtime.cluster_events import ClusterEvent
 from oarlock.runtime.status import PeerReport, Status
@@ -81,8 +82,8 @@ class Live:
         now = asyncio.get_running_loop().time()
         statuses = self._statuses(now)
         findings = diagnose(statuses)
-        leader, in_touch = leader_among(statuses)
-        leader = leader if in_touch else None
+        cluster = ClusterView(statuses)
+        leader = cluster.leader if cluster.progressing() else None
         severity, headline, advice, findings = self._headline(statuses, findings, leader)
         return {
             "now": time.time(),
