@@ -3,6 +3,9 @@
 The search compares the stored data with the encoding of the loaded value, and skips all that is equal. So it
 need not know which edit, validator or option has caused a difference. The loaded objects tell it what data
 cannot: which class a union has chosen, and whether a list stands for a set.
+
+This module is frozen: it gets no further rule that takes a difference for harmless, because a wrong guess
+loses data in silence. When in doubt, it reports a loss, and the application writes an `upgrade` method.
 """
 
 from __future__ import annotations

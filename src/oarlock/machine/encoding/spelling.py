@@ -3,6 +3,8 @@
 A number may have become a `Decimal`, and a text a `UUID`. A new release of Python or Pydantic may also write
 another text for an equal value: the address ``::ffff:a00:1`` of Python 3.11.2 is ``::ffff:10.0.0.1`` in 3.14.
 None of that must be mistaken for a change of the value.
+
+Like `losses`, this module is frozen: it gets no further guesses at what an application's class means.
 """
 
 from __future__ import annotations

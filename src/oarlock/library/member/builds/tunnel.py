@@ -3,6 +3,9 @@
 A tunnel needs no port and no credentials besides those of the peer protocol. Out-of-band messages can be lost
 or reordered, so the receiver acknowledges what it has, and the sender repeats the rest. The window keeps a
 large result from delaying Raft's messages on the same connection.
+
+This module is frozen, and gets no second user, because it repeats TCP's work inside a TCP connection. It
+stays because released members forward their calls through it.
 """
 
 from __future__ import annotations
