@@ -11,6 +11,7 @@ import asyncio
 import math
 import sys
 import threading
+import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError
@@ -25,6 +26,7 @@ Messenger = Callable[[Callable[[], object]], object]
 """A thread-safe function that schedules a non-blocking callback to wake the receiving thread."""
 _WAIT_SECONDS_MAX = 0.2 if sys.platform == "win32" else 3600.0
 """On Windows, Ctrl-C does not interrupt the wait for a lock."""
+_FRAMES_MAX = 12
 
 is_blocking: ContextVar[bool] = ContextVar("oarlock.is_blocking", default=False)
 """Whether the running code belongs to a blocking job, whose thread waits for it and cannot be cancelled."""
@@ -58,6 +60,12 @@ def start_thread(target: Callable[[], object], name: str) -> None:
         unpatched("_thread", "start_new_thread")(run_unlisted, ())
     else:
         threading.Thread(target=target, name=name, daemon=True).start()
+
+
+def stack_of(ident: int) -> str:
+    """Return the innermost calls of a native thread as in a traceback, or "" if the thread has ended."""
+    frame = sys._current_frames().get(ident)
+    return "".join(traceback.format_stack(frame, _FRAMES_MAX) if frame else ()).rstrip()
 
 
 def messenger() -> Messenger:
