@@ -63,7 +63,7 @@ def test_a_follower_that_restarts_from_snapshots_reaches_the_recorded_states(pat
         assert found is None, found
 
 
-@pytest.mark.parametrize("level", [2, 3, 4])
+@pytest.mark.parametrize("level", [2, 3, 4, 5])
 def test_every_named_method_succeeds_in_a_log_of_each_level_that_has_it(level: int) -> None:
     commands = Member().adapter.commands
     methods = {name for name in (*commands.by_name, *commands.queries) if not name.startswith("oarlock/")}

@@ -10,7 +10,7 @@ import pytest
 from oarlock.library.member.admin_requests import send_request
 from oarlock.machine.levels import LEVEL
 from tests.deployments.containers import Containers, Ledger, Release, containers_in
-from tests.older_release import RELEASE, environment_of
+from tests.older_release import RELEASE_0_7, environment_of
 from tests.polling import insist
 
 pytestmark = [pytest.mark.processes, pytest.mark.peers, pytest.mark.timeout(300)]
@@ -167,7 +167,7 @@ OWN_SNAPSHOTS = """
 def test_a_member_of_0_7_takes_over_again_from_builds_that_fail(tmp_path: Path, tmp_path_factory) -> None:
     with containers_in(tmp_path, "abc", ["--threads=3"], request_timeout=25, shared=False) as containers:
         till = Till(containers, OBJECTS + OWN_SNAPSHOTS)
-        containers["c"].environment |= environment_of(RELEASE, tmp_path_factory)
+        containers["c"].environment |= environment_of(RELEASE_0_7, tmp_path_factory)
         containers.start(till.old)
         containers.until_healthy()
         with containers.load("pay") as till.ledger:
@@ -191,7 +191,7 @@ def test_a_database_of_0_7_is_upgraded_under_load(builds, tmp_path: Path, tmp_pa
     with containers_in(tmp_path, "abc", ["--threads=3"], request_timeout=25, shared=False) as containers:
         till, today = Till(containers, TABLES), {name: each.environment for name, each in containers.items()}
         for each in containers.values():
-            each.environment = each.environment | environment_of(RELEASE, tmp_path_factory)
+            each.environment = each.environment | environment_of(RELEASE_0_7, tmp_path_factory)
         containers.start(old := Release(till.old.source, builds[0]))
         containers.until_healthy()
         with containers.load("pay") as till.ledger:

@@ -19,7 +19,7 @@ import oarlock
 from oarlock.machine import CaptureFailed
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite import rebuild, space
-from tests.older_release import RELEASE, environment_of
+from tests.older_release import RELEASE_0_7, environment_of
 from tests.polling import PATIENCE
 from tests.sqlite.members import Bank, IndexedBank, Member, Script
 from tests.sqlite.test_backend import FORMAT_3
@@ -166,7 +166,7 @@ path.write_bytes(member.snapshot())
 def test_the_previous_release_has_the_same_results_checksums_and_snapshots(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    path, environment = tmp_path / "snapshot", os.environ | environment_of(RELEASE, tmp_path_factory)
+    path, environment = tmp_path / "snapshot", os.environ | environment_of(RELEASE_0_7, tmp_path_factory)
     member = Member(Script())
     for statements in (FILL, [f"{NUMBERS} insert into big (body) select zeroblob(4000) from n"]):
         command = [sys.executable, "-c", IN_THE_RELEASE, path, *statements, DELETE, *LOOK]
@@ -186,6 +186,6 @@ def test_the_previous_release_has_the_same_results_checksums_and_snapshots(
 def test_a_database_that_took_a_third_of_its_volume_recovers(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, is_old: bool, mebibytes: int, sql: str
 ) -> None:
-    source = environment_of(RELEASE, tmp_path_factory)["PYTHONPATH"] if is_old else ""
+    source = environment_of(RELEASE_0_7, tmp_path_factory)["PYTHONPATH"] if is_old else ""
     program = [sys.executable, "-m", "tests.sqlite.small_volume", tmp_path, str(mebibytes), sql, source]
     subprocess.run(["unshare", "--mount", "--map-root-user", *program], cwd=ROOT, check=True, timeout=300)

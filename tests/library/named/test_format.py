@@ -10,7 +10,7 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.machine.declare import commands_of, level_of, queries_of
 from oarlock.machine.levels import LEVEL, RELEASES
 
-RELEASED_LEVEL = 4
+RELEASED_LEVEL = 5
 """The feature level of the latest release, whose methods are listed here."""
 COMMANDS = """
 budget(name: str, kind: str, total_bytes: int | None) -> None

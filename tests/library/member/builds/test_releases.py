@@ -20,7 +20,7 @@ import pytest
 
 from oarlock.server.processes import PortReservation
 from tests.library.member.builds.test_ledger import NEW, OLD, Servers
-from tests.older_release import RELEASE, environment_of
+from tests.older_release import RELEASE_0_7, environment_of
 from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.peers
@@ -61,7 +61,7 @@ class MixedServers(Servers):
 
 @pytest.fixture
 def previous(tmp_path_factory: pytest.TempPathFactory) -> Release:
-    return environment_of(RELEASE, tmp_path_factory)
+    return environment_of(RELEASE_0_7, tmp_path_factory)
 
 
 @pytest.fixture(params=["InObjects", "InTables"])
