@@ -109,6 +109,42 @@ def autocommit(bind: sa.Engine) -> Any:
         return connection.execute(sa.insert(Tag), [{"name": "a"}, {"name": "b"}]).rowcount
 
 
+def nest_in_autocommit(bind: sa.Engine) -> None:
+    with bind.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        with connection.begin_nested(), connection.begin_nested():
+            connection.execute(sa.insert(Tag), {"name": "released"})
+        connection.execute(sa.insert(Tag), {"name": "by itself"})
+        connection.begin_nested()
+        connection.execute(sa.insert(Tag), {"name": "never released"})
+
+
+def report_levels(bind: sa.Engine) -> Any:
+    levels = ["READ UNCOMMITTED", "AUTOCOMMIT", "SERIALIZABLE"]
+    with bind.connect() as connection:
+        return [connection.execution_options(isolation_level=each).get_isolation_level() for each in levels]
+
+
+def use_after_closing(bind: sa.Engine) -> None:
+    with bind.connect() as connection:
+        raw = connection.connection.dbapi_connection
+        first, second = raw.execute("select 1"), raw.execute("select 1")
+        first.setinputsizes([None])
+        first.setoutputsize(1, 0)
+        first.close()
+        assert_is_closed(first, "closed cursor")
+    assert_is_closed(second, "closed database")
+    for use in (raw.cursor, raw.commit, raw.rollback):
+        with pytest.raises(sqlite3.ProgrammingError, match="closed database"):
+            use()
+
+
+def assert_is_closed(cursor: Any, text: str) -> None:
+    writes = lambda: cursor.execute("begin"), lambda: cursor.executemany("delete from tags", [()])
+    for use in (*writes, cursor.fetchone, cursor.fetchmany, cursor.fetchall, lambda: list(cursor)):
+        with pytest.raises(sqlite3.ProgrammingError, match=text):
+            use()
+
+
 def begin_explicitly(bind: sa.Engine) -> Any:
     """SQLAlchemy recommends these listeners, so that a rollback also undoes definitions."""
     sa.event.listen(bind, "connect", lambda raw, _: setattr(raw, "isolation_level", None))
@@ -143,7 +179,20 @@ def reflect(bind: sa.Engine) -> Any:
 
 
 @pytest.mark.parametrize(
-    "work", [relate, undo_parts, overlap, autocommit, begin_explicitly, end_in_sql, set_version, reflect]
+    "work",
+    [
+        relate,
+        undo_parts,
+        overlap,
+        autocommit,
+        nest_in_autocommit,
+        report_levels,
+        use_after_closing,
+        begin_explicitly,
+        end_in_sql,
+        set_version,
+        reflect,
+    ],
 )
 def test_a_program_does_what_it_does_on_a_plain_file(work: Any, tmp_path: Any) -> None:
     plain = sa.create_engine(f"sqlite:///{tmp_path}/plain.db?timeout=0", poolclass=sa.NullPool)
@@ -234,11 +283,7 @@ def test_without_autocommit_a_rollback_also_undoes_definitions() -> None:
     assert "links" in run(leader_for(work))
 
 
-def test_a_closed_connection_cannot_commit() -> None:
-    def work(bind: sa.Engine) -> None:
-        with bind.connect() as connection:
-            raw = connection.connection.dbapi_connection
-        with pytest.raises(sqlite3.ProgrammingError, match="closed"):
-            raw.commit()
-
-    run(leader_for(work))
+@pytest.mark.parametrize(("attribute", "value"), [("autocommit", 1), ("isolation_level", "AUTOCOMMIT")])
+def test_a_mode_that_would_not_commit_as_it_suggests_is_refused(attribute: str, value: Any) -> None:
+    with engine(Script()).connect() as connection, pytest.raises(ValueError, match=f"{attribute} cannot be"):
+        setattr(connection.connection.dbapi_connection, attribute, value)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import date
 from typing import Any, NoReturn, Self
 
@@ -22,6 +22,7 @@ from oarlock.sqlite.statements import dropped_by, examine
 from oarlock.sqlite.store import Store
 
 _NO_RESULT = Result((), None)
+_LEGACY_TRANSACTION_CONTROL = -1
 _CONTROL = re.compile(r"(begin( deferred| immediate| exclusive)?|commit|end|rollback)( transaction)?")
 _SEEN_BY_ALEMBIC = """
     select lower(name) from pragma_index_list(:table) list
@@ -31,14 +32,19 @@ _SEEN_BY_ALEMBIC = """
 
 
 class Connection:
-    """One user of a state machine's database."""
+    """One user of a state machine's database.
+
+    Attributes:
+        reads_uncommitted: Only what the dialect reports. All users in one command see each other's changes.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store, self._database = store, Database(store)
         self._transaction: Savepoint | None = None
-        self._is_closed = self._has_begun = False
+        self._is_closed = self._has_begun = self.reads_uncommitted = False
+        self._ends_with_release = False
         self._isolation_level: str | None = ""
-        self._autocommit = -1
+        self._autocommit = _LEGACY_TRANSACTION_CONTROL
 
     @property
     def isolation_level(self) -> str | None:
@@ -49,6 +55,8 @@ class Connection:
     def isolation_level(self, level: str | None) -> None:
         if level is None:
             self.commit()
+        elif str(level).upper() not in ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE"):
+            raise ValueError(f"isolation_level cannot be {level!r}: use None for autocommit, or 'DEFERRED'")
         self._isolation_level = level
 
     @property
@@ -60,9 +68,12 @@ class Connection:
     def autocommit(self, mode: int) -> None:
         if mode is True:
             self.commit()
+        elif mode is not False and mode != _LEGACY_TRANSACTION_CONTROL:
+            raise ValueError(f"autocommit cannot be {mode!r}: use True or False")
         self._autocommit = mode
 
     def cursor(self) -> Cursor:
+        self.check_open()
         return Cursor(self)
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
@@ -92,7 +103,6 @@ class Connection:
 
     def database_for(self, sql: str) -> Database:
         """Begin a transaction if a statement needs one, and return where to run the statement."""
-        self._check_open()
         statement = examine(sql)
         if (statement.may_write or statement.verb == "savepoint") and (savepoints := self._savepoints()):
             if not self._store.copy.writer.chance.is_allowed:  # compat-level: 4
@@ -106,28 +116,36 @@ class Connection:
                     "changes. Commit those first, or use one session"
                 )
             elif self._has_begun or self._begins_implicitly(is_definition):
-                self._transaction = savepoints.begin(None)
+                self._transaction, self._ends_with_release = savepoints.begin(None), False
+            elif statement.verb == "savepoint":
+                self._transaction, self._ends_with_release = savepoints.begin(None), True
             if statement.verb == "drop":
                 indexes = self._database.execute(_SEEN_BY_ALEMBIC, {"table": dropped_by(sql)[1]})
                 self._store.copy.writer.dropped.update(("index", name) for (name,) in indexes)
         return self._database
+
+    def commit_if_released(self) -> None:
+        """In autocommit mode, the outermost savepoint is a transaction, which its RELEASE commits."""
+        if self._ends_with_release and self._transaction and self._owner().open[-1] is self._transaction:
+            self.commit()
 
     def _begins_implicitly(self, is_definition: bool) -> bool:
         if isinstance(self._autocommit, bool):
             return not self._autocommit
         return self._isolation_level is not None and not is_definition
 
-    def _check_open(self) -> None:
+    def check_open(self) -> None:
         if self._is_closed:
             raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
 
     def commit(self) -> None:
-        self._check_open()
+        self.check_open()
         if self._transaction is not None:
             self._owner().release(self._transaction)
         self._transaction, self._has_begun = None, False
 
     def rollback(self) -> None:
+        self.check_open()
         transaction = self._transaction
         self._transaction, self._has_begun = None, False
         if transaction and (savepoints := self._savepoints()) and transaction in savepoints.open:
@@ -156,15 +174,21 @@ class Cursor:
 
     def __init__(self, connection: Connection) -> None:
         self.connection, self.arraysize = connection, 1
+        self._is_closed = False
         self._show(_NO_RESULT)
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Self:
+        self._check_open()
         self._show(_NO_RESULT)
         if self.connection.control(sql):
             return self
-        return self._show(self.connection.database_for(sql).execute(sql, _adapted(parameters)))
+        try:
+            return self._show(self.connection.database_for(sql).execute(sql, _adapted(parameters)))
+        finally:  # A SAVEPOINT that fails must not leave its transaction open either.
+            self.connection.commit_if_released()
 
     def executemany(self, sql: str, rows: Iterable[Parameters]) -> Self:
+        self._check_open()
         self._show(_NO_RESULT)
         return self._show(self.connection.database_for(sql).executemany(sql, map(_adapted, rows)))
 
@@ -174,20 +198,37 @@ class Cursor:
         self.rowcount, self.lastrowid = result.rowcount, result.lastrowid
         return self
 
-    def __iter__(self) -> Iterator[Any]:
-        return self._result
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        self._check_open()
+        return next(self._result)
 
     def fetchone(self) -> Any:
-        return self._result.fetchone()
+        return next(self, None)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
+        self._check_open()
         return self._result.fetchmany(self.arraysize if size is None else size)
 
     def fetchall(self) -> list[Any]:
+        self._check_open()
         return self._result.fetchall()
 
+    def setinputsizes(self, sizes: Any) -> None:
+        """Do nothing, as PEP 249 allows."""
+
+    def setoutputsize(self, size: int, column: int | None = None) -> None:
+        """Do nothing, as PEP 249 allows."""
+
     def close(self) -> None:
-        self._result = _NO_RESULT
+        self._result, self._is_closed = _NO_RESULT, True
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise sqlite3.ProgrammingError("Cannot operate on a closed cursor.")
+        self.connection.check_open()
 
 
 def _adapted(parameters: Parameters) -> Parameters:

@@ -73,10 +73,12 @@ class Dialect(SQLiteDialect_pysqlite):
         return ["main"]
 
     def get_isolation_level(self, dbapi_connection: Any) -> Any:
-        return "SERIALIZABLE"
+        return "READ UNCOMMITTED" if dbapi_connection.reads_uncommitted else "SERIALIZABLE"
 
     def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
         dbapi_connection.isolation_level = None if level == "AUTOCOMMIT" else ""
+        if level != "AUTOCOMMIT":
+            dbapi_connection.reads_uncommitted = level == "READ UNCOMMITTED"
 
 
 registry.register("sqlite.oarlock", __name__, "Dialect")

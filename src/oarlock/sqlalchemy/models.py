@@ -13,6 +13,7 @@ from weakref import WeakSet
 
 from sqlalchemy import Dialect, Table
 from sqlalchemy.schema import CreateIndex, CreateTable
+from sqlalchemy.sql.compiler import DDLCompiler
 from sqlalchemy.sql.visitors import iterate
 
 from oarlock.machine.versions import current_version
@@ -38,7 +39,9 @@ class ModelCheck:
 
     def before_statement(self, context: Any, **_: Any) -> None:
         compiled = context and context.compiled
-        if compiled is None or compiled in self._statements or context.isddl or not self._is_upgraded():
+        if compiled is None or compiled in self._statements:
+            return
+        if isinstance(compiled, DDLCompiler) or not self._is_upgraded():
             return
         used = (getattr(each, "table", each) for each in iterate(compiled.statement))
         for metadata in {each.metadata for each in used if isinstance(each, Table)}:
