@@ -233,6 +233,28 @@ def test_an_exported_file_needs_the_revision_of_its_version():
         move_in(path, application("9e0d"))
 
 
+def test_an_export_that_lacks_parts_of_the_class_moves_in_with_a_warning(caplog):
+    def application(*tables):
+        class Modelled(Script, version=2):
+            schema = ""
+
+            @oarlock.upgrade(to=2)
+            def create_tables(self) -> None:
+                for each in tables:
+                    self.db.execute(f"create table {each}")
+
+        return Modelled()
+
+    (member := Leader(application("users (name)"))).apply(encode_switch(2))
+    member.run("create table more (x)")
+    restore(path := move_out(member), application("users (name)"))
+    assert "another application" not in caplog.text
+    restore(path, application("users (mail)"))
+    assert "in the table users, only the class has the column mail" in caplog.text
+    restore(path, application("users (name)", "orders (item)"))
+    assert "only the class has the table orders" in caplog.text
+
+
 def test_the_user_version_has_to_fit_a_class_that_sets_it():
     class Numbered(Blog):
         schema = f"{Blog.schema} pragma user_version = 13"

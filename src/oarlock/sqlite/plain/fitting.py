@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,6 +10,8 @@ from pathlib import Path
 from oarlock.errors import UsageError
 from oarlock.sqlite.plain.stamp import VIEW, Stamp, definitions_in
 from oarlock.sqlite.table_facts import facts_of, words_in
+
+_log = logging.getLogger("oarlock.library")
 
 Outline = dict[str, set[str]]
 """The facts about each table, index, view and trigger."""
@@ -72,6 +75,7 @@ def find_version(
         # Commands can create tables, and an upgrade with `create_all` follows today's models.
         is_related = not known[version] or file.keys() & known[version].keys()
         if stamp.is_intact and is_related and file.get(_REVISION) == known[version].get(_REVISION):
+            _warn_of_missing_parts(path, label, file, known[version])
             return version
     differences = {version: [*_differences(file, each)] for version, each in known.items()}
     fitting = [version for version, found in differences.items() if not found]
@@ -84,11 +88,24 @@ def find_version(
     if fitting:
         return fitting[0]
     closest = min(known, key=lambda each: (not known[each], len(differences[each]), -each))
-    lines = differences[closest]
-    if len(lines) > _SHOWN_DIFFERENCES:
-        lines[_SHOWN_DIFFERENCES:] = [f"and {len(lines) - _SHOWN_DIFFERENCES} more"]
     heading = f"{path} does not fit {label}: change the class, or a copy of the file. At version {closest}:"
-    raise UsageError("\n  ".join([heading, *lines]))
+    raise UsageError(_listed(heading, differences[closest]))
+
+
+def _warn_of_missing_parts(path: Path, label: str, file: Outline, declared: Outline) -> None:
+    """An export names no class, so that of another application looks like one from before an edit."""
+    if any(name not in file or facts - file[name] for name, facts in declared.items()):
+        heading = (
+            f"{path} lacks a part of what {label} creates. Unless your commands or edited models explain "
+            "these differences, it belongs to another application, and you need to restore another file:"
+        )
+        _log.warning("%s", _listed(heading, [*_differences(file, declared)]))
+
+
+def _listed(heading: str, lines: list[str]) -> str:
+    if len(lines) > _SHOWN_DIFFERENCES:
+        lines = [*lines[:_SHOWN_DIFFERENCES], f"and {len(lines) - _SHOWN_DIFFERENCES} more"]
+    return "\n  ".join([heading, *lines])
 
 
 def _differences(file: Outline, declared: Outline) -> Iterator[str]:
