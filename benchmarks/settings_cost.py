@@ -21,15 +21,9 @@ from statistics import mean, median
 
 from harness import shop
 from harness.report import machine, print_table, ratio_of_rounds, rounded, run_benchmark, warn_if_unoptimized
-from harness.shop_runs import Result, adopt_shared_members, measure, start_oarlock
+from harness.shop_runs import SETTINGS, Result, adopt_shared_members, measure, start_oarlock
 from harness.systems import in_turn
 
-SETTINGS = {
-    "plain": {},
-    "build": {"build": "benchmark"},
-    "shared": {"shared": True},
-    "both": {"build": "benchmark", "shared": True},
-}
 LOADS = ["reads, 1 caller", "reads, 32 callers", "orders, 1 caller", "orders, 32 callers"]
 
 

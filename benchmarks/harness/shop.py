@@ -26,17 +26,23 @@ import oarlock
 import oarlock.sync
 
 ITEMS, STOCK = 1000, 10**9
+STALE_SECONDS = 0.5
+ORM = "ORM"
+"""The kind of shop in `orm_shop.py`. The others also run on releases without `oarlock.sqlalchemy`."""
 
 
 class Load(NamedTuple):
     callers: int
     items: int
     """How many different items are ordered, or 0 for reads."""
+    is_stale: bool = False
 
 
 LOADS = {
     "reads, 1 caller": Load(1, 0),
     "reads, 32 callers": Load(32, 0),
+    "stale reads, 1 caller": Load(1, 0, is_stale=True),
+    "stale reads, 32 callers": Load(32, 0, is_stale=True),
     "orders, 1 caller": Load(1, ITEMS),
     "orders, 32 callers": Load(32, ITEMS),
     "orders of one item, 32 callers": Load(32, 1),
@@ -140,6 +146,7 @@ def run_blocking_load(
     """Do the same as `run_load`, with a thread for each caller."""
     load, known, numbers = LOADS[name], new_order(), itertools.count()
     replica.submit(shop.place, 0, known)
+    reader = replica.stale(STALE_SECONDS) if load.is_stale else replica
     began = time.monotonic()
 
     def call_repeatedly(_: int) -> None:
@@ -148,7 +155,7 @@ def run_blocking_load(
             if load.items:
                 replica.submit(shop.place, number % load.items, new_order())
             else:
-                replica.query(shop.find, known.id)
+                reader.query(shop.find, known.id)
 
     with ThreadPoolExecutor(load.callers) as threads:
         list(threads.map(call_repeatedly, range(load.callers)))
@@ -178,19 +185,21 @@ async def run_member(shop: Any, options: dict[str, Any]) -> None:
         if leads := replica.is_leader:
             await replica.submit(shop.fill)
         print(json.dumps(leads), flush=True)
-        place, find = partial(replica.submit, shop.place), partial(replica.query, shop.find)
+        place, stale = partial(replica.submit, shop.place), replica.stale(STALE_SECONDS)
         while line := await asyncio.to_thread(sys.stdin.readline):
-            result = await run_load(place, find, *json.loads(line))
+            name, seconds = json.loads(line)
+            reader = stale if LOADS[name].is_stale else replica
+            result = await run_load(place, partial(reader.query, shop.find), name, seconds)
             report(result, has_same_role=replica.is_leader == leads)
 
 
-def main(kind: str, name: str, directory: str, peers: str, settings: str) -> None:
+def main(shops: dict[str, Any], kind: str, name: str, directory: str, peers: str, settings: str) -> None:
     options = {"name": name, "data_dir": directory, "initial_cluster": peers, **json.loads(settings)}
     if options.pop("blocking", False):
-        run_blocking_member(SHOPS[kind], options)
+        run_blocking_member(shops[kind], options)
     else:
-        asyncio.run(run_member(SHOPS[kind], options))
+        asyncio.run(run_member(shops[kind], options))
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(SHOPS, *sys.argv[1:])

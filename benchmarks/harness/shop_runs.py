@@ -29,6 +29,12 @@ SHORT_SECONDS = 1.5
 """Reads cause no snapshots, and a single caller causes few, so these loads are short."""
 LONG_LOADS = [name for name, load in shop.LOADS.items() if load.items and load.callers > 1]
 SHORT_LOADS = [name for name in shop.LOADS if name not in LONG_LOADS]
+SETTINGS = {
+    "plain": {},
+    "build": {"build": "benchmark"},
+    "shared": {"shared": True},
+    "both": {"build": "benchmark", "shared": True},
+}
 
 RunLoad = Callable[[str, float], Awaitable[tuple[int, float]]]
 
@@ -49,12 +55,14 @@ async def start_oarlock(
     source: Path | None = None,
 ) -> RunLoad:
     """Start three members. `source` is the `src` directory of another release, which they then run."""
-    environment = None if source is None else {**os.environ, "PYTHONPATH": str(source)}
+    program = Path(__file__).with_name("orm_shop.py" if kind == shop.ORM else "shop.py")
+    paths = [source or os.environ.get("PYTHONPATH"), program.parents[1]]
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(str(each) for each in paths if each)}
     peers = ",".join(f"m{port}=http://{HOST}:{port}" for port in ports)
     members = []
     stack.callback(kill_shared_members)
     for port in ports:
-        command = sys.executable, shop.__file__, kind, f"m{port}", directory / str(port), peers, settings
+        command = sys.executable, program, kind, f"m{port}", directory / str(port), peers, settings
         member = await asyncio.create_subprocess_exec(
             *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment
         )
