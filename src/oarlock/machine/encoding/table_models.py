@@ -11,7 +11,6 @@ from functools import lru_cache
 from typing import Any, get_args
 
 _CACHED = 4096
-_STATE = "_sa_instance_state"
 
 
 def is_sqlmodel(cls: Any) -> bool:
@@ -28,7 +27,9 @@ def is_relationship(cls: Any, name: str) -> bool:
 
 def without_state(attributes: dict[str, Any]) -> dict[str, Any]:
     """Return the attributes that are data, in an order that does not depend on how they were loaded."""
-    return {name: attributes[name] for name in sorted(attributes) if name != _STATE}
+    from sqlalchemy.orm import InstanceState
+
+    return {name: each for name, each in sorted(attributes.items()) if not isinstance(each, InstanceState)}
 
 
 def check_loaded(model: Any) -> None:
