@@ -90,10 +90,10 @@ def draft_of(result: Any, spec: MethodSignature, call: Call, limit: int | None, 
     if in_slices and is_long and _seems_immutable(result, spec):
         return LongResult(result, spec, limit)
     if limit is None:
-        return spec.results.encode_for(call.shape, result)
+        return spec.results.encode_for(call.shape, result, is_query=True)
     if (plain := spec.results.encode_within(result, limit)) is None:
         return TooLarge()
-    encoded = spec.results.encode_for(call.shape, result, plain)
+    encoded = spec.results.encode_for(call.shape, result, plain, is_query=True)
     return TooLarge() if len(encoded) > limit else encoded  # Time zones and details add to the size.
 
 

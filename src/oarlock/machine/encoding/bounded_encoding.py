@@ -66,7 +66,8 @@ def _encode_in_steps(value: Any, size_max: int) -> bytes | None:
     doublings = (size_max // _FIRST_MAX).bit_length()
     attempts, first = _Attempts(value), (size_max >> doublings) + 1
     least = len(value) if type(value) in (str, bytes) else 0
-    for size in (first << step for step in range(doublings + 1)):
+    for step in range(doublings + 1):
+        size = first << step
         if size > least and (encoded := attempts.encode(size)) is not None:
             return encoded
     return None

@@ -124,14 +124,17 @@ class Gate:
             return Passed(_encode(value), value)
         return self.pass_exact(value) or self.pass_inexact(value)
 
-    def pass_exact(self, value: Any, plain: bytes = b"") -> Passed | None:
+    def pass_exact(self, value: Any, plain: bytes = b"", *, decodes: bool = True) -> Passed | None:
         """Encode a value if it is exact and valid. Otherwise, return None.
 
         Args:
             plain: The plain encoding of the value, if it is known.
+            decodes: If False, `Passed.received` may be missing, and only the receiver checks constraints.
         """
         if self._is_exempt is None or self.codec.is_extended or not (proof := self.exactness.prove(value)):
             return None
+        if plain and not (decodes or proof.has_offsets):
+            return Passed(plain, None, proof.details, is_exact=True)
         try:
             encoded = with_text_dates(value) if proof.has_offsets else plain or encode_exact(value)
             received = self.validated(self.exactness.decode(encoded))

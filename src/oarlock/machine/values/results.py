@@ -98,16 +98,17 @@ class Results:
             return self.decode(_joined(*self._parts(result, encoded, passed)))
         return self.decode(encoded) if passed is None else passed.received
 
-    def encode_for(self, shape: int, result: Any, plain: bytes = b"") -> bytes:
+    def encode_for(self, shape: int, result: Any, plain: bytes = b"", *, is_query: bool = False) -> bytes:
         """Encode a result for a caller in another process. Raises `UsageError`.
 
         Args:
             shape: The `Call.shape`.
             plain: The result of `encode`, if it is known. It is returned itself, unless it lacks something.
+            is_query: Whether the result is never stored. If it is exact, only its caller then decodes it.
         """
         plain = plain or self.encode(result)
         try:
-            if type(result) in self.immutable or (passed := self._pass(result, plain)) is None:
+            if type(result) in self.immutable or (passed := self._pass(result, plain, is_query)) is None:
                 return plain
         except Rejected as error:
             encoded, details = self._with_zones(result, plain), Details(refusal=str(error))
@@ -124,9 +125,9 @@ class Results:
             return self._with_zones(result, plain), replace(details, tagged=passed.encoded)
         return passed.encoded, details
 
-    def _pass(self, result: Any, plain: bytes) -> Passed | None:
+    def _pass(self, result: Any, plain: bytes, is_query: bool) -> Passed | None:
         """Send a result through the gate, or return None if its plain encoding is all there is to send."""
-        if self.schema.has_details and (passed := self.gate.pass_exact(result, plain)):
+        if self.schema.has_details and (passed := self.gate.pass_exact(result, plain, decodes=not is_query)):
             return passed
         return self._pass_inexact(result)
 
