@@ -6,18 +6,15 @@ which costs less than a future, and keeps the two from competing for the GIL.
 
 from __future__ import annotations
 
-import sys
-import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Generic, TypeVar, cast
 
-from oarlock.host.concurrency.threads import start_thread, unpatched
+from oarlock.host.concurrency.threads import stack_of, start_thread, unpatched
 from oarlock.host.contention import ThreadUsage, has_waited_for_gil
 
 T = TypeVar("T")
 
-_FRAMES_MAX = 12
 _IDLE_SECONDS = 2.0
 """The thread ends after this time without work, so a follower has none."""
 
@@ -60,8 +57,7 @@ class CommandThread(Generic[T]):
 
     def stack(self) -> str:
         """Return where the running function is."""
-        frame = sys._current_frames().get(self._ident)
-        return "".join(traceback.format_stack(frame, _FRAMES_MAX) if frame else ()).rstrip()
+        return stack_of(self._ident)
 
     def starved_seconds(self) -> float:
         """Return how long the latest function has taken if it mostly waited for the GIL; otherwise 0."""

@@ -10,8 +10,8 @@ from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.sqlite.schema import OWN_NUMBERS, find_tokens, name_in
+from oarlock.sqlite.written_tables import CACHED_STATEMENTS
 
-_CACHED_STATEMENTS = 256
 _NEVER_WRITE = {
     *("", "select", "values", "explain"),
     *("begin", "commit", "end", "rollback", "savepoint", "release", "attach", "detach", "vacuum", "analyze"),
@@ -45,7 +45,7 @@ class Statement:
     """Whether it computes an index, or a new column's constraints, for the existing rows."""
 
 
-@lru_cache(_CACHED_STATEMENTS)
+@lru_cache(CACHED_STATEMENTS)
 def examine(sql: str) -> Statement:
     tokens = find_tokens(sql := str.__str__(sql))
     words = [each[0].lower() for each in tokens] or [""]
