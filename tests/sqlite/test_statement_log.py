@@ -313,6 +313,10 @@ def test_a_rowid_that_sqlite_has_chosen_at_random_is_not_logged() -> None:
             "insert into parents (name) values ('bob')",
             f"update parents set id = 1 where id = {highest}",
         )
+    fails = f"insert or fail into parents values ({highest}, 'bob'), (null, 'eve'), (null, 'eve')"
+    for _ in range(20):  # Half of the random rowids are refused for their size alone.
+        with pytest.raises(CommandFailed, match="at random"):
+            leader.run(fails, "delete from parents", catches=True)
 
 
 def test_a_command_that_fills_the_disk_fails_alone() -> None:

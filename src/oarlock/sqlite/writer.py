@@ -117,6 +117,8 @@ class Writer(Connection):
                 self.doom = f"{_UNRECORDED}: {self._rules.error or error}"
             self._note_rollback(error, on_conflict=statement.rolls_back)
             self._examine(error)
+            if not self.doom and self._has_high_rowid():  # OR FAIL keeps the earlier rows.
+                self.doom = ROWID_TOO_HIGH
             raise
         self._record(statement.sql, parameters, outcome, drawn)
         if outcome[1] >= ROWID_LIMIT or (outcome[1] >= _RANDOM_ROWID_MIN and self._has_high_rowid()):
