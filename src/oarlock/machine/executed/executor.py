@@ -186,6 +186,8 @@ class Executor:
             return adapter.causes.describe(error), _FAILURE
         try:
             (self.running, method, spec), arguments = adapter.bind_encoded(call, data)
+            if sender:
+                self.signatures.check_sender(sender, call)
         except BaseException as error:  # A validator can raise anything.
             text = f"this call was not executed, because the leader's code cannot run it: {text_of(error)}"
             return Failed(Fault.WRONG_VERSION, text), _FAILURE
