@@ -51,7 +51,7 @@ class CodeReport(msgspec.Struct, frozen=True, tag="code"):
     stands_by: bool = False
     """Whether the sender is only halted because another build is in force."""
     bodies: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
-    """The sender's `command_bodies`, if it has a database."""
+    """The sender's `command_bodies`, if it has a database, and the receiver has another schema."""
 
 
 class PeerCode:
@@ -112,6 +112,7 @@ class PeerCode:
         code, halted = self._code, self._runtime.halted is not None
         is_edited = to in self._reports and self._reports[to].sources != code.sources
         details = msgspec.structs.replace(code, parameters={}) if is_edited else None
+        has_other_schema = schema is not None or knows not in (0, self._machine.schema_checksum)
         return CodeReport(
             self._machine.schema_checksum,
             knows,
@@ -122,13 +123,15 @@ class PeerCode:
             code.sources,
             details,
             self._runtime.stands_by,
-            self._bodies or msgspec.UNSET,
+            self._bodies if self._bodies and has_other_schema else msgspec.UNSET,
         )
 
     def _receive(self, sender: NodeId, report: CodeReport) -> None:
         machine, before = self._machine, self._reports.get(sender)
         schema = machine.schema if report.checksum == machine.schema_checksum else report.schema
         if before is not None and before.checksum == report.checksum:
+            if report.bodies is msgspec.UNSET:  # The sender may not have learned this member's schema yet.
+                report = msgspec.structs.replace(report, bodies=before.bodies)
             self._column.store(sender, report)
             if before.sources != report.sources:
                 self._update()
