@@ -6,10 +6,8 @@ Commands run on the event loop, so only another thread can report a command that
 from __future__ import annotations
 
 import logging
-import sys
-import traceback
 
-from oarlock.host.concurrency.threads import start_thread, unpatched
+from oarlock.host.concurrency.threads import stack_of, start_thread, unpatched
 from oarlock.machine import Command, MachineAdapter
 from oarlock.machine.dispatcher import skip_advice
 from oarlock.machine.values.calls import decode_call
@@ -19,7 +17,6 @@ _log = logging.getLogger("oarlock.library")
 
 SLOW_SECONDS = 1.0
 """A command is reported after this time, and again each time its duration has quadrupled."""
-_FRAMES_MAX = 12
 
 
 class Watchdog:
@@ -48,8 +45,7 @@ class Watchdog:
                 self._report(command, seconds)
 
     def _report(self, command: Command, seconds: float) -> None:
-        frame = sys._current_frames().get(self._watched)
-        stack = "".join(traceback.format_stack(frame, _FRAMES_MAX) if frame else ()).rstrip()
+        stack = stack_of(self._watched)
         if (name := decode_call(command.data).name) == SWITCH:  # An upgrade cannot be skipped.
             _log.warning(
                 "an upgrade has run for %g s, and this member's calls wait for it\n%s", seconds, stack
