@@ -44,6 +44,8 @@ class Channel(asyncio.Protocol):
         self._timer_at = 0.0
         """When `_timer` fires. On uvloop, a timer that is due at once has no `when`."""
         self._output: list[bytes] = []
+        self._has_many_callers = False
+        """Whether the latest responses have arrived together, so that the next requests probably will."""
 
     @property
     def is_closed(self) -> bool:
@@ -63,6 +65,7 @@ class Channel(asyncio.Protocol):
         except WireError as error:
             self.abort(error)
             return
+        self._has_many_callers = len(messages) > 1
         for number, message in messages:
             if self.closed.done():
                 return
@@ -101,7 +104,8 @@ class Channel(asyncio.Protocol):
         if self._transport is None or self._transport.is_closing():
             self.abort()
             return None
-        is_alone = not self.conversation.calls
+        # A request that went ahead of the others would cost the cluster a round of its own.
+        is_alone = not (self.conversation.calls or self._has_many_callers)
         number, data = self.conversation.begin(request, bytes_max)
         future: asyncio.Future[object] = self._loop.create_future()
         self._pending[number] = future, deadlines
