@@ -21,7 +21,7 @@ from oarlock.batteries import Dict, Full, Parts
 from oarlock.library import type_reference
 from oarlock.library.changes import StateChanges
 from oarlock.library.member import handover
-from oarlock.library.member.service import REQUESTS_MAX
+from oarlock.library.member.connection import REQUESTS_MAX
 from oarlock.library.remote.failures import Failure
 from oarlock.library.shared import service
 from oarlock.library.type_reference import TypeReference

@@ -17,7 +17,7 @@ import oarlock.sync
 from oarlock import Busy, CommandFailed, RequestTimeout, UsageError
 from oarlock.batteries import Dict, Locks, Parts, Queue
 from oarlock.batteries import locks as lock_battery
-from oarlock.library.member import listener, service, waits
+from oarlock.library.member import connection, listener, service, waits
 from oarlock.library.named.state import consumer_commands, registry
 from oarlock.library.named.state.steps import STEPS_MAX, LoggedStep
 from oarlock.library.named.state.structures import Structures
@@ -220,9 +220,9 @@ async def built_in_locks(cluster: Cluster) -> Provoke:
 async def remote_clients(cluster: Cluster) -> Provoke:
     async def provoke() -> None:
         await refused(cluster.remote.session(), Busy, "0 open sessions")
-        for module in (service, waits):
+        for module in (connection, waits):
             with cluster.patch.context() as patch:
-                patch.setattr(module, "WAITS_MAX" if module is service else "WAITERS_MAX", 0)
+                patch.setattr(module, "WAITS_MAX" if module is connection else "WAITERS_MAX", 0)
                 watch = cluster.remote.watch(Depot.count, large())
                 await refused(watch.wait_while(0, PATIENCE), Busy, "limit for watches")
         greeting = frame(0, Connect(VERSION, VERSION))
@@ -319,7 +319,7 @@ async def result_size(cluster: Cluster) -> Provoke:
         await refused(in_session(cluster.remote, Depot.export, 2 * LARGE), oarlock.ResultTooLarge, "applied")
 
     await cluster.start()
-    for module in (service, waits):
+    for module in (connection, service, waits):
         cluster.patch.setattr(module, "FRAME_BYTES_MAX", LARGE)
     await cluster.leader.submit(cluster.leader.machine.files.update, {"a": large(), "b": large()})
     return provoke

@@ -14,7 +14,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, Queue
 from oarlock.library.long_polls import ZERO
-from oarlock.library.member import listener, service
+from oarlock.library.member import connection, listener
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import ROLLED_BACK, Heartbeat, Query, Result, Submit, Wait, WaitForLeader
 from oarlock.machine import encode_open
@@ -210,8 +210,8 @@ async def test_ordinary_requests_need_no_task(members, connect, monkeypatch):
     member = await members.start()
     await member.part(member.machine.jobs).submit(Queue.put, "x")
     client, spawned = await connect(), []
-    spawn = service.Connection._spawn
-    monkeypatch.setattr(service.Connection, "_spawn", lambda *given: spawned.append(spawn(*given)))
+    spawn = connection.Connection._spawn
+    monkeypatch.setattr(connection.Connection, "_spawn", lambda *given: spawned.append(spawn(*given)))
     commands = [
         ADD,
         encode((f"{LOCKS}acquire", ("door", "ann", LONG, True, 1))),
@@ -225,7 +225,7 @@ async def test_ordinary_requests_need_no_task(members, connect, monkeypatch):
 
 
 async def test_more_stale_reads_than_the_limit_are_all_answered(members, connect, monkeypatch):
-    monkeypatch.setattr(service, "REQUESTS_MAX", 3)
+    monkeypatch.setattr(connection, "REQUESTS_MAX", 3)
     await members.start()
     requests = [Query(GET, LONG, PATIENCE)] * 10 + [Submit(ADD, PATIENCE)] * 10
     responses = await asyncio.wait_for((await connect()).ask(*requests), PATIENCE)

@@ -15,7 +15,7 @@ import oarlock
 from oarlock import sync
 from oarlock.batteries import Counter, Dict, Locks, PriorityQueue, Queue
 from oarlock.host import clock
-from oarlock.library.member import service, waits
+from oarlock.library.member import connection, waits
 from oarlock.machine import at
 from oarlock.machine.built_in import lock_table
 from oarlock.machine.built_in.lock_table import LockTable
@@ -500,7 +500,9 @@ async def test_fail_fast_does_not_wait_during_an_outage_and_recovers(handle: Any
         assert await hits.submit(Counter.add, "a") == 2
 
 
-@pytest.mark.parametrize("limit", [(service, "WAITS_MAX"), (waits, "WAITERS_MAX")], ids=["client", "member"])
+@pytest.mark.parametrize(
+    "limit", [(connection, "WAITS_MAX"), (waits, "WAITERS_MAX")], ids=["client", "member"]
+)
 @in_process
 async def test_a_watch_beyond_a_limit_raises(members: Members, monkeypatch: Any, limit: Any) -> None:
     await members.start()

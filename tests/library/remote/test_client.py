@@ -14,7 +14,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, Dict
 from oarlock.cli import run
-from oarlock.library.member import listener, service
+from oarlock.library.member import connection, listener
 from oarlock.library.remote import endpoints as endpoints_module
 from oarlock.library.remote.failures import Failure, known_to
 from oarlock.library.remote.messages import Query, Submit, WriteSnapshot
@@ -257,7 +257,7 @@ async def test_connections_sessions_waits_and_versions_are_bounded(
     monkeypatch.setattr(listener, "CONNECTIONS_PER_HOST_MAX", 2)
     monkeypatch.setattr(listener, "SESSIONS_PER_CONNECTION_MAX", 2)
     monkeypatch.setattr(listener, "SESSIONS_PER_HOST_MAX", 3)
-    monkeypatch.setattr(service, "WAITS_MAX", 0)
+    monkeypatch.setattr(connection, "WAITS_MAX", 0)
     await members.start()
     one, other = await members.connect(), await members.connect()
     third = members.connect()

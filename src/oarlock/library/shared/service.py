@@ -19,9 +19,10 @@ from oarlock.errors import DECODE_ERRORS, Busy, Stopped, UsageError
 from oarlock.host.descriptors import open_files_max
 from oarlock.host.forks import keep_from_children
 from oarlock.library.access import ClusterView
+from oarlock.library.member.connection import Connection
 from oarlock.library.member.listener import OPTIONAL_SESSIONS_BELOW
 from oarlock.library.member.local import LocalAccess
-from oarlock.library.member.service import Connection, Service
+from oarlock.library.member.service import Service
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, Listen, ListenerRequest, encode, frame
 from oarlock.library.shared.messages import Hello, StatusUpdate, decode_greeting
 from oarlock.library.source_code import code_of
@@ -50,7 +51,6 @@ class SharedService(Service):
 
     def __init__(self, access: LocalAccess, greeting: Hello, files: dict[bytes, int]) -> None:
         super().__init__(access.frontend)
-        self.should_respond = self._before_response
         self._access = access
         self._greeting = greeting
         self._files, self._build = files, greeting.build_with(files)
@@ -66,7 +66,6 @@ class SharedService(Service):
         """The connection of the last worker, which waits for its end: see `SharedLink._wait_for_release`."""
         self._linger = LINGER_SECONDS
         self._exit = asyncio.Event()
-        self._loop = asyncio.get_running_loop()
         self._timer = self._loop.call_later(self._linger, self._exit.set)
         self._update: StatusUpdate | None = None
         self._updated_at = 0.0
@@ -176,12 +175,12 @@ class SharedService(Service):
             batch = replace(batch, schema=self.frontend.machine.schema)
         return encode(batch)
 
-    def _before_response(self, error: BaseException | None) -> bool:
-        if isinstance(error, Stopped) and self._exiting and not self._access.removed.done():
-            return False
+    def should_report(self, error: BaseException) -> bool:
+        return not (isinstance(error, Stopped) and self._exiting) or self._access.removed.done()
+
+    def before_responses(self) -> None:
         if self._view_sources() != self._checked_sources:
-            self._current_update()  # before the response, so that a worker sees a change that it has made
-        return True
+            self._current_update()  # A worker has to see a change that it has made.
 
     def _stop_lingering(self) -> None:
         """Handle a signal: exit as soon as no worker is connected, without the usual grace period."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from oarlock.library.member.builds.roster import Roster
+from oarlock.library.member.connection import Connection
 from oarlock.library.member.frontend import Frontend
-from oarlock.library.member.service import Connection, Service
+from oarlock.library.member.service import Service
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, VERSION, Heartbeat, frame
 
 
