@@ -101,6 +101,7 @@ class SchemaGuard:
             raise WrongVersion(
                 f"the member's class would misread this call of {call.name}: {error}", is_outdated=True
             ) from None
+        self._note_other_names(call, theirs, ours)
         return encode_decoded(replace(translated, shape=translated_shape(theirs))) if call.shape else data
 
     def translate_result(self, data: bytes, result: bytes, member: ClassSchema) -> bytes:
@@ -137,6 +138,17 @@ class SchemaGuard:
         if not known or translation is None or not translation.is_needed:
             return known
         return self._member(member).digests.get((digest(data), known), bytes(len(known)))
+
+    def _note_other_names(self, call: Call, theirs: Types, ours: Types) -> None:
+        """Warn of a parameter that may be replaced. Only the member's code could tell that from a rename."""
+        for name, meant in zip(theirs[0].names, ours[0].names[: len(call.arguments)], strict=False):
+            if name != meant and (call.name, meant) not in self._reported:
+                self._reported.add((call.name, meant))
+                _log.warning(
+                    "the member's class takes the argument %r of %s as %.100r: unless that parameter was "
+                    "only renamed, it gets a wrong value. Update the client",
+                    *(meant, call.name, name),
+                )
 
     def _note_dropped(self, name: str, label: str, field: str) -> None:
         self._dropped[label] = field
