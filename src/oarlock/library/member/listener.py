@@ -22,9 +22,10 @@ from oarlock.library.backups import read_backup
 from oarlock.library.config_files import Credentials
 from oarlock.library.consistency.replay import newest_snapshot
 from oarlock.library.in_thread import in_thread
+from oarlock.library.member.connection import Connection
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.opened_sessions import OpenedSessions
-from oarlock.library.member.service import Connection, Service
+from oarlock.library.member.service import Service
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
     HEARTBEAT_SECONDS,

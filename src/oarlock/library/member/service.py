@@ -54,8 +54,6 @@ from oarlock.machine.commands import decode_command
 from oarlock.machine.values.calls import Call
 from oarlock.wire.framing import FRAME_BYTES_MAX
 
-__all__ = ["Connection", "Service"]
-
 _TIMEOUT_MAX = 24 * 60 * 60.0
 _OtherRequest = (
     WaitForLeader
