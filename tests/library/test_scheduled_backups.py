@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 import oarlock
-from oarlock.cli.replica.backups import _copy_backup
+from oarlock.cli.replica.backups import _copy_backup, show_backup
 from oarlock.library.backup_store import places
 from oarlock.library.backup_store.store import BackupStore, open_backup
 from oarlock.library.backups import write_backup
@@ -206,7 +206,13 @@ async def test_empty_members_refuse_to_found_a_cluster_or_restore_one(fleet, she
 
     await until_started(fleet.members.values())
     await lose(fleet, "c")
-    await fleet.start("c", backups=oarlock.Backups(shelf.path / "not/mounted", restore=True))
+    unreadable = oarlock.Backups(shelf.path / "not/mounted", restore=True)
+    try:
+        await fleet.start("c", backups=unreadable)
+    except (oarlock.DataLost, oarlock.Stopped):
+        # If its peers are slow, it learns of its loss after it has opened, and has to be started again.
+        await fleet.stop("c")
+        await fleet.start("c", backups=unreadable)
     assert await add(fleet["c"]) == 6
 
 
@@ -283,6 +289,19 @@ async def test_staging_that_ran_while_production_was_down_is_not_its_successor(f
         await shelf.gets(await add(staging["a"], 100))
     with pytest.raises(oarlock.DataDirError, match=f"may be a copy's.*{good.name}"):
         await fleet.start("a", backups=shelf(restore=True))
+
+
+@pytest.mark.parametrize("restore", [False, True])
+async def test_a_backup_with_another_cluster_token_is_only_restored_by_hand(fleet, shelf, restore):
+    newest = await leave_backups(fleet, shelf)
+    with pytest.raises(oarlock.DataDirError, match=f"{newest}, is another cluster's.*'oarlock'.*'staging'"):
+        await fleet.start("a", backups=shelf(restore=restore), cluster_token="staging")
+
+
+async def test_inspect_shows_the_site_that_tells_a_copy_from_production(fleet, shelf, capsys):
+    await fleet.start("a", backups=shelf(), cluster_token="staging")
+    show_backup(await shelf.gets(await add(fleet["a"])), as_json=False)
+    assert "Cluster token: staging\nAddresses: http://" in capsys.readouterr().out
 
 
 async def test_the_last_survivor_backs_up_what_it_has(fleet, tmp_path, monkeypatch):

@@ -82,13 +82,26 @@ def test_copies_of_one_history_do_not_prune_each_other(store, add):
     assert "two copies of one cluster" in store.catalog().conflict()
 
 
-def test_a_copy_of_the_disks_keeps_the_last_backup_of_the_original(store, add):
-    add(1, hosts="ab")
+def test_a_copy_of_the_disks_deletes_no_backup_of_the_original(store, add):
+    first = add(1, hosts="ab")
     original = add(2, hosts="bc")
     copies = [add(index, hosts="xy") for index in range(3, 7)]
     catalog = store.catalog()
-    assert sorted(catalog.names) == [original, *copies[-2:]]
-    assert store.rival_of(catalog.newest(), catalog, Site("", frozenset("bc"))).name == original
+    assert sorted(catalog.names) == [first, original, *copies[-2:]]
+    assert store.rival_of(catalog.newest(), catalog, Site("", frozenset("bc"))).name == first
+
+
+def test_a_damaged_backup_does_not_hide_that_a_copy_has_taken_over(store, add):
+    original, damaged = add(1, hosts="ab"), add(2, hosts="ab")
+    places.place_at(store.name).remove(damaged)
+    put(store, damaged)
+    add(3, hosts="xy")
+    assert original in store.catalog().names
+
+
+def test_a_cluster_that_replaces_its_hosts_in_turn_goes_on_pruning(store, add):
+    names = [add(index, hosts=hosts) for index, hosts in enumerate(["ab", "bc", "cd", "de"], 1)]
+    assert sorted(store.catalog().names) == names[-2:]
 
 
 @pytest.mark.parametrize(

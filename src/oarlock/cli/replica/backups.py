@@ -248,6 +248,7 @@ def warn_of(data_dir: Path, request: str, timeout: float) -> None:
 
 def show_backup(file: Path | str, *, as_json: bool = False) -> bool:
     """Verify and describe a backup of a `Replica`. Return False for a local file of another kind."""
+    from oarlock.library.backup_store.sites import Site
     from oarlock.library.backup_store.store import open_backup
     from oarlock.runtime.status import hexadecimal, moment
 
@@ -265,14 +266,22 @@ def show_backup(file: Path | str, *, as_json: bool = False) -> bool:
         sorted(each.label for each in configuration.members),
     )
     date, build = (None, None) if label is None else (moment(label.date), label.build)
+    token, urls = Site.of_backup(backup.footer)
     if as_json:
-        cluster = {"history": history, "members": members}
+        cluster = {
+            "history": history,
+            "members": members,
+            "clusterToken": token or None,
+            "urls": sorted(urls),
+        }
         click.echo(json.dumps({"index": index, "totalSize": size, "date": date, "build": build, **cluster}))
         return True
     click.echo(f"{backup.name}: a snapshot, or a backup of a Replica, with {size} bytes up to index {index}")
     click.echo(f"Date: {date or 'not recorded'}")
     click.echo(f"Cluster: history {history or 'not recorded'}, with the members {', '.join(members)}")
     click.echo(f"Build: {'not recorded' if build is None else build or 'none'}")
+    click.echo(f"Cluster token: {token or 'not recorded'}")
+    click.echo(f"Addresses: {', '.join(sorted(urls)) or 'not recorded'}")
     return True
 
 

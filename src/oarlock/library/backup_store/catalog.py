@@ -65,8 +65,9 @@ class Catalog:
         """Return the first and the last backup of each history, the newest first."""
         return sorted({*self._lasts, *(each[0] for each in self._histories.values())}, reverse=True)
 
-    def after(self, backup: Listed) -> Listed | None:
-        return next((each for each in self._histories[backup.history] if each > backup), None)
+    def before(self, backup: Listed) -> list[Listed]:
+        """Return the earlier backups of the same history, the newest first."""
+        return [each for each in reversed(self._histories.get(backup.history, ())) if each < backup]
 
     def next_of(self, history: int, founded: int, log_index: int, date: str) -> Listed:
         """Name a new backup, given the history IDs of its cluster and of the one that was founded."""

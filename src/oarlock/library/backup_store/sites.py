@@ -24,8 +24,11 @@ class Site(NamedTuple):
         label, members = footer.label or Label(0), footer.stored.snapshot.configuration.members
         return cls(label.token, frozenset(label.join).union(*(each.peer_urls for each in members)))
 
+    def has_other_token_than(self, other: Site) -> bool:
+        return bool(self.token and other.token) and self.token != other.token
+
     def differs_from(self, other: Site) -> bool:
         """Return whether these may be two clusters. One that replaces its hosts in turn keeps an address."""
-        if self.token and other.token and self.token != other.token:
+        if self.has_other_token_than(other):
             return True
         return bool(self.urls and other.urls) and self.urls.isdisjoint(other.urls)

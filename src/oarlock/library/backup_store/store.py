@@ -62,6 +62,8 @@ class BackupStore:
         self._connected: Place | None = None
         self._connected_at = 0.0
         self._is_closed = False
+        self._sites: dict[Listed, Site] = {}
+        """What the last pruning has read, so that the next one need not open every backup again."""
 
     async def call(self, function: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Run a function in a thread for which neither the member nor the exit of its process waits."""
@@ -174,11 +176,22 @@ class BackupStore:
     def prune(self, new: Listed, keep: int, before: Catalog) -> None:
         """Delete what a verified backup has made obsolete, including the uploads that began before it."""
         catalog = self.catalog()
-        for each in catalog.obsolete(new, keep):
+        if obsolete := catalog.obsolete(new, keep):
             # A cluster that seems to have moved may be a copy of the disks, while the original is down.
-            if not self.site_of(each).differs_from(self.site_of(catalog.after(each) or new)):
-                self._remove([each.name])
+            self._sites = dict(self._since_move(new, catalog))
+            self._remove(each.name for each in obsolete if each in self._sites)
         self._remove(_unfinished(before, new.history))
+
+    def _since_move(self, new: Listed, catalog: Catalog) -> Iterator[tuple[Listed, Site]]:
+        """Yield the backups before `new` with their sites, back to where the site has changed at once."""
+        later = self.site_of(new)
+        for each in catalog.before(new):
+            site = self._sites.get(each) or self.site_of(each)
+            if site.differs_from(later):
+                return
+            yield each, site
+            if site.urls:  # A damaged backup must not hide a move.
+                later = site
 
     def _remove(self, names: Iterable[str]) -> None:
         for name in names:

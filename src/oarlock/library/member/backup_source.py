@@ -77,8 +77,8 @@ class StoreSource:
 
     def _refusal(self, newest: Listed, catalog: Catalog) -> str:
         """Return why the newest backup is not to be restored, or ""."""
-        store, conflict = self._store, catalog.conflict()
-        if not conflict and (rival := store.rival_of(newest, catalog, Site.of_member(self._origin))):
+        store, conflict, own = self._store, catalog.conflict(), Site.of_member(self._origin)
+        if not conflict and (rival := store.rival_of(newest, catalog, own)):
             conflict = (
                 f"has {newest.name} as its newest backup, which may be a copy's, because its cluster had "
                 f"other addresses or another cluster_token than that of {rival.name}"
@@ -89,6 +89,12 @@ class StoreSource:
                 f"and move the wrong cluster's files away, or {_BY_HAND}"
             )
         path = store.path_of(newest.name)
+        if (site := store.site_of(newest)).has_other_token_than(own):
+            return (
+                f"the newest backup, {path}, is another cluster's: its cluster_token is {site.token!r}, and "
+                f"this member's is {own.token!r}. Give each cluster a location of its own. To start from the "
+                f"other cluster's data, {_BY_HAND}"
+            )
         if not self._settings.restore:
             return (
                 f"a cluster has left backups, of which {path} is the newest. {_VOLUMES}. If all data is "
