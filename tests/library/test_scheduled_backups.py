@@ -282,6 +282,29 @@ async def test_staging_with_the_location_of_production_is_never_restored_in_its_
         await fleet.start("a", backups=shelf(restore=True))
 
 
+async def test_a_cluster_on_older_disks_keeps_the_backup_whose_index_it_has_passed(fleet, shelf, tmp_path):
+    await fleet.start("a", backups=shelf(keep=1))
+    await shelf.gets(await add(fleet["a"]))
+    await fleet.stop("a")
+    image = shutil.copytree(fleet.directory / "a", tmp_path / "image")
+    await fleet.start("a", backups=shelf(keep=1))
+    await shelf.gets(await add(fleet["a"], 100))
+    await lose(fleet, "a")
+    good = shelf.files()[-1]
+
+    image.rename(fleet.directory / "a")
+    await fleet.start("a")
+    for _ in range(20):
+        await add(fleet["a"])
+    await fleet.stop("a")
+    await fleet.start("a", backups=shelf(keep=1))
+    first = await shelf.gets(await add(fleet["a"]))
+    await shelf.gets(await add(fleet["a"]))
+    await until(lambda: not first.exists())
+    assert good.exists()
+    await until(lambda: f"{good.name} has entries that this cluster lacks" in findings(fleet["a"]))
+
+
 async def test_staging_that_ran_while_production_was_down_is_not_its_successor(fleet, shelf, tmp_path):
     good = await leave_backups(fleet, shelf)
     async with fleet_in(tmp_path / "staging") as staging:

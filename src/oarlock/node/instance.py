@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from oarlock.errors import RequestError, StorageError
 from oarlock.machine import Machine
@@ -192,6 +192,7 @@ class MemberInstance:
         )
         runtime.cluster_id, runtime.parent_history_id = cluster_id, history.parent[1]
         runtime.is_contested = lambda: bool(self.history.conflicts())
+        runtime.landmarks = lambda: tuple(map(astuple, self.history.current().landmarks))
         self.admission.has_writes = lambda: runtime.has_requests or not is_new
         self.admission.pause = runtime.pause
         self.locator = locator = (

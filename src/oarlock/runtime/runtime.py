@@ -81,6 +81,7 @@ class Runtime:
         cluster_id: the ID of the cluster, for the status; 0 if it is not known.
         parent_history_id: the history ID of the cluster from which this one was recovered; otherwise 0.
         is_contested: returns whether another cluster is known at the address of a current or former member.
+        landmarks: returns the index, term and checksum of a few committed entries, which reveal a fork.
         gone: the peers that have been down for so long that a cluster which heals no longer waits for them.
         difference: the first difference between the replicas of the state machine, if one was found.
         machine_status: returns the versions of a user-defined state machine, for the status.
@@ -119,6 +120,7 @@ class Runtime:
     ) -> None:
         self.cluster_id = self.parent_history_id = 0
         self.is_contested: Callable[[], bool] = lambda: False
+        self.landmarks: Callable[[], tuple[tuple[Index, Term, int], ...]] = tuple
         self.gone: list[NodeId] = []
         self.difference: Difference | None = None
         self.machine_status: Callable[[], MachineStatus] | None = None

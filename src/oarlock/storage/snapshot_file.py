@@ -67,6 +67,8 @@ class Label(msgspec.Struct, frozen=True):
     token: str = ""
     join: tuple[str, ...] = ()
     """The writer's cluster token and `join`, which only a scheduled backup records."""
+    landmarks: tuple[tuple[int, int, int], ...] = ()
+    """Likewise, the index, term and checksum of a few entries that the writer has committed."""
 
 
 class Footer(msgspec.Struct, frozen=True, array_like=True):

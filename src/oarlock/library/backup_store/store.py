@@ -28,8 +28,10 @@ from oarlock.library.backup_store.places import (
 )
 from oarlock.library.backup_store.sites import Site
 from oarlock.library.backups import BackupFile, stream_backup
+from oarlock.node.rules import has_forked
 from oarlock.raft.types import StoredSnapshot
 from oarlock.storage.snapshot_file import Footer, Label
+from oarlock.wire.handshake import Landmark
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -62,7 +64,7 @@ class BackupStore:
         self._connected: Place | None = None
         self._connected_at = 0.0
         self._is_closed = False
-        self._sites: dict[Listed, Site] = {}
+        self._footers: dict[Listed, Footer | None] = {}
         """What the last pruning has read, so that the next one need not open every backup again."""
 
     async def call(self, function: Callable[[*Ts], T], *arguments: *Ts) -> T:
@@ -129,6 +131,9 @@ class BackupStore:
         """Return where a backup was written. The site of a damaged one differs from no other."""
         return Site.of_backup(footer) if (footer := self._footer_of(listed)) else Site("", frozenset())
 
+    def landmarks_of(self, listed: Listed) -> list[Landmark]:
+        return _landmarks_in(footer) if (footer := self._footer_of(listed)) else []
+
     def rival_of(self, newest: Listed, catalog: Catalog, own: Site) -> Listed | None:
         """Return a backup from another site than the newest, unless only the newest is from the own site."""
         last = self.site_of(newest)
@@ -176,27 +181,43 @@ class BackupStore:
     def prune(self, new: Listed, keep: int, before: Catalog) -> None:
         """Delete what a verified backup has made obsolete, including the uploads that began before it."""
         catalog = self.catalog()
-        if obsolete := catalog.obsolete(new, keep):
-            # A cluster that seems to have moved may be a copy of the disks, while the original is down.
-            self._sites = dict(self._since_move(new, catalog))
-            self._remove(each.name for each in obsolete if each in self._sites)
+        self._footers, fork = self._ancestors_of(new, catalog)
+        self._remove(each.name for each in catalog.obsolete(new, keep) if each in self._footers)
         self._remove(_unfinished(before, new.history))
+        if fork is not None:
+            raise StorageError(
+                f"{self.path_of(fork.name)} has entries that this cluster lacks: it has gone back to older "
+                "disks, or a copy of its disks has run. That backup and the earlier ones are not pruned. "
+                "Restore it, or move it away"
+            )
 
-    def _since_move(self, new: Listed, catalog: Catalog) -> Iterator[tuple[Listed, Site]]:
-        """Yield the backups before `new` with their sites, back to where the site has changed at once."""
-        later = self.site_of(new)
+    def _ancestors_of(
+        self, new: Listed, catalog: Catalog
+    ) -> tuple[dict[Listed, Footer | None], Listed | None]:
+        """Return the backups that lead up to `new`, and the one before them if the log has forked from it."""
+        ancestors: dict[Listed, Footer | None] = {}
+        if (later := self._footer_of(new)) is None:
+            return ancestors, None
         for each in catalog.before(new):
-            site = self._sites.get(each) or self.site_of(each)
-            if site.differs_from(later):
-                return
-            yield each, site
-            if site.urls:  # A damaged backup must not hide a move.
-                later = site
+            # A damaged backup is passed over, so that it hides neither a move nor a fork.
+            if (footer := self._footers.get(each) or self._footer_of(each)) is not None:
+                if has_forked(_landmarks_in(footer), _landmarks_in(later)):
+                    return ancestors, each
+                # A cluster that seems to have moved may be a copy of the disks, while the original is down.
+                if Site.of_backup(footer).differs_from(Site.of_backup(later)):
+                    break
+                later = footer
+            ancestors[each] = footer
+        return ancestors, None
 
     def _remove(self, names: Iterable[str]) -> None:
         for name in names:
             with self._step(f"delete {name}"), suppress(FileNotFoundError):
                 self._place().remove(name)
+
+
+def _landmarks_in(footer: Footer) -> list[Landmark]:
+    return [Landmark(*each) for each in footer.label.landmarks] if footer.label else []
 
 
 def _unfinished(catalog: Catalog, history: int, member: int | None = None) -> Iterator[str]:

@@ -27,7 +27,7 @@ from oarlock.library.backups import BackupFile
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
 from oarlock.machine.built_in.extensions import BUILT_IN
-from oarlock.node.history import logged_id
+from oarlock.node.history import landmark_at, logged_id
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
 from oarlock.runtime.peer_messages import send, subscribe
@@ -216,19 +216,31 @@ class BackupSchedule:
             # A survivor has the only copy of the last writes. But once its cluster has been restored or
             # recovered, it is a leftover, whose backup would only cause a conflict.
             is_survivor = self._newest is not None or self._catalog.newest() is None
+            counterpart = await self._counterpart()  # The snapshot may compact that entry.
             source = await self._take_snapshot(is_survivor and not self._runtime.leader_id)
             ours, theirs = source.footer.stored, self._content
             if theirs is not None and (ours.size, ours.checksum) == (theirs.size, theirs.checksum):
                 self._covered = source.snapshot.index  # Loading a snapshot has looked like a change.
                 self._note_if_due()
             else:
-                await self._upload(source, history)
+                await self._upload(source, history, counterpart)
         finally:
             self._is_writing = False
 
-    async def _upload(self, source: BackupFile, history: int) -> None:
+    async def _counterpart(self) -> list[tuple[int, int, int]]:
+        """Return this log's entry at the newest backup's last landmark. Forks can have equal terms."""
+        theirs = await self._store.call(self._store.landmarks_of, self._newest) if self._newest else []
+        if not theirs or (index := max(theirs).index) > self._runtime.commit_index:
+            return []
+        own = landmark_at(self._runtime.raft.log, index)
+        return [] if own is None else [(own.index, own.term, own.checksum)]
+
+    async def _upload(
+        self, source: BackupFile, history: int, counterpart: list[tuple[int, int, int]]
+    ) -> None:
         store, extensions, began = self._store, self._machine.adapter.extensions, monotonic()
-        label = Label(int(time.time()), extensions.tenure.build, self._origin.known_token, self._origin.join)
+        origin, landmarks = self._origin, (*counterpart, *self._runtime.landmarks())
+        label = Label(int(time.time()), extensions.tenure.build, origin.known_token, origin.join, landmarks)
         date = f"{datetime.fromtimestamp(label.date, UTC):{_DATE}}"
         new = self._catalog.next_of(history, extensions.epoch.origin or history, source.snapshot.index, date)
         if not await store.call(store.add, new, source, label, self._runtime.node_id):
