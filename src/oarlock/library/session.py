@@ -29,6 +29,7 @@ from oarlock.errors import (
 )
 from oarlock.host.concurrency.loop_affinity import LoopAffinity
 from oarlock.host.concurrency.relay import relay
+from oarlock.host.concurrency.slots import Slots
 from oarlock.library.access import Decode
 from oarlock.library.exactly_once import Attempts
 from oarlock.machine import (
@@ -53,6 +54,8 @@ _RESUME = "resume the session with `resume_session` of a Replica that runs here"
 _RENEW, _RESERVED = f"{LOCKS}renew", 8
 """Some of the commands in flight are reserved for the renewals of locks, which must not wait for others."""
 _NO_TIMEOUT = contextlib.nullcontext()
+_PAUSE_SHARE, _PAUSE_SECONDS_MAX = 0.02, 0.1
+"""For this share of its timeout, a refusal also holds for similar calls, unless no call is pending."""
 
 
 class LoopClock:
@@ -120,10 +123,11 @@ class Session(Generic[M]):
         self._request_timeout = patience
         self._outstanding: dict[int, None] = {}
         """The serial numbers of the commands in flight, oldest first."""
-        self._capacity = asyncio.Semaphore(OUTSTANDING_MAX - 1 - _RESERVED)
-        self._reserve = asyncio.Semaphore(_RESERVED)
+        self._capacity = Slots(OUTSTANDING_MAX - 1 - _RESERVED)
+        self._reserve = Slots(_RESERVED)
         self._refusal: tuple[str, float, str] | None = None
         """The name and the timeout of the latest command that an overloaded member refused, and why."""
+        self._refused_until = 0.0
         self._used = True
         """Whether a command was sent since `_keep_alive` last checked."""
         self._ended: str | None = None
@@ -203,6 +207,8 @@ class Session(Generic[M]):
             Refused: The command was not executed. The command can be retried with a new serial number.
         """
         decoded, refusal = decode_call(call), self._refusal
+        if refusal is not None and self._outstanding and self._loop.time() < self._refused_until:
+            self._check_not_refused(decoded.name, request_timeout)
         capacity = self._reserve if decoded.name == _RENEW and self._capacity.locked() else self._capacity
         try:
             async with asyncio.timeout_at(deadline) if capacity.locked() else _NO_TIMEOUT:
@@ -230,15 +236,17 @@ class Session(Generic[M]):
         except Busy as error:
             if error._is_final:
                 self._refusal = decoded.name, request_timeout, str(error)
+                pause = min(_PAUSE_SHARE * request_timeout, _PAUSE_SECONDS_MAX)
+                self._refused_until = self._loop.time() + pause
             raise
         finally:
             del self._outstanding[serial]
             capacity.release()
 
     def _check_not_refused(self, name: str, timeout: float) -> None:
-        """Raise `Busy` for a call that has waited behind a similar one, which was refused.
+        """Raise `Busy` for a call that has waited behind a similar, refused one, or follows it at once.
 
-        Thousands of calls may wait here. Their refusals by the member would delay the renewals of locks.
+        There may be thousands. Their refusals by the member would delay the renewals of locks.
         """
         if self._refusal is not None and self._refusal[:2] == (name, timeout):
             raise Busy(self._refusal[2])

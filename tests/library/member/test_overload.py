@@ -170,3 +170,23 @@ def test_a_session_does_not_send_the_calls_that_have_waited_behind_refused_ones(
         await session.submit(Kitchen.cook, 0)
 
     run(scenario)
+
+
+def test_a_session_spares_an_overloaded_member_most_refusals_but_keeps_it_at_work(run):
+    async def scenario(replica):
+        session, calls, clock = await replica.session(), [], asyncio.get_running_loop().time
+        began = clock()
+
+        async def call_until(seconds):
+            while clock() < began + seconds:
+                while len(calls) < (clock() - began) * 5 / COST:
+                    calls.append(asyncio.create_task(session.submit(Kitchen.cook, 0)))
+                await asyncio.sleep(0.001)
+            return session.next_serial, len(replica.machine.cooked)
+
+        (sent, cooked), (sent_later, cooked_later) = await call_until(8), await call_until(12)
+        await asyncio.gather(*calls, return_exceptions=True)
+        assert cooked_later - cooked > 360
+        assert sent_later - sent < 1200  # of 2,000 calls
+
+    run(scenario)

@@ -50,6 +50,9 @@ class Overload:
         """The seconds from one command to the next, in each of the latest measurements."""
         self._began: float | None = None
         self._count, self._lag = 0, 0.0
+        self._peaks = deque([0], maxlen=2)
+        """The most pending commands in the last measurement, and in this one. A leader that runs commands
+        answers a whole batch at once, so few may be pending although the next one takes as long."""
         self._refused_at, self._refused_timeout = -math.inf, 0.0
 
     def has_room(self) -> bool:
@@ -75,10 +78,12 @@ class Overload:
     def note_departure(self) -> None:
         now = self._clock()
         self._count += 1
+        self._peaks[-1] = max(self._peaks[-1], self._runtime.pending)
         if self._began is None:
             self._began, self._count = now, 0
         elif self._count >= _PERIOD_COMMANDS and now >= self._began + _PERIOD_SECONDS:
             self._intervals.append((now - self._began) / self._count)
+            self._peaks.append(0)
             self._began, self._count = now, 0
 
     def begin(self) -> None:
@@ -91,13 +96,13 @@ class Overload:
         """Raise `Busy` unless a command behind so many others can be answered in its remaining time."""
         if len(self._intervals) < 2:
             return
-        now, pending = self._clock(), self._runtime.pending
+        now, pending = self._clock(), max(self._runtime.pending + 1, *self._peaks)
         wait, usual = waiting * min(self._intervals), sorted(self._intervals)[-2]
         # The refusal of an impatient caller says nothing about one with a much longer timeout.
         is_standing = now < self._refused_at + _STANDING_SECONDS and timeout < 1.5 * self._refused_timeout
         if left > timeout / 2 and not is_standing:
             return  # The commands ahead may be quicker than the last, so the first refusal needs a long wait.
-        is_too_late = wait + _MARGIN * (pending + 1) * usual > left
+        is_too_late = wait + _MARGIN * pending * usual > left
         if is_too_late or (is_standing and waiting * usual > _STANDING_SHARE * timeout):
             self._refused_at, self._refused_timeout = now, self._refused_timeout if is_standing else timeout
             raise refusal()

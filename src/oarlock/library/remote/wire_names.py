@@ -10,7 +10,9 @@ The errors of `oarlock.server` have no entries, because they travel as etcd's st
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import cast
 
+from oarlock import errors
 from oarlock.errors import OarlockError
 
 _NAMES_BY_MODULE = {
@@ -70,6 +72,8 @@ def pinned_class(module: str, name: str) -> type[OarlockError] | None:
     """Return the class that has this name on the wire in any release, if this process has imported it."""
     if module not in (MODULES.get(name), MODULES_OF_0_3.get(name)):
         return None
+    if hasattr(errors, name):  # Under overload, searching would be a tenth of a client's work.
+        return cast("type[OarlockError]", getattr(errors, name))
     named = (kind for kind in _with_subclasses(OarlockError) if kind.__qualname__ == name)
     return next(filter(pinned_module, named), None)
 
