@@ -298,9 +298,8 @@ async def test_a_cluster_on_older_disks_keeps_the_backup_whose_index_it_has_pass
         await add(fleet["a"])
     await fleet.stop("a")
     await fleet.start("a", backups=shelf(keep=1))
-    first = await shelf.gets(await add(fleet["a"]))
-    await shelf.gets(await add(fleet["a"]))
-    await until(lambda: not first.exists())
+    later = [await shelf.gets(await add(fleet["a"])) for _ in range(4)]
+    await until(lambda: not later[2].exists())
     assert good.exists()
     await until(lambda: f"{good.name} has entries that this cluster lacks" in findings(fleet["a"]))
 

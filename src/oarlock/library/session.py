@@ -208,7 +208,7 @@ class Session(Generic[M]):
         """
         decoded, refusal = decode_call(call), self._refusal
         if refusal is not None and self._outstanding and self._loop.time() < self._refused_until:
-            self._check_not_refused(decoded.name, request_timeout)
+            await self._check_not_refused(decoded.name, request_timeout)
         capacity = self._reserve if decoded.name == _RENEW and self._capacity.locked() else self._capacity
         try:
             async with asyncio.timeout_at(deadline) if capacity.locked() else _NO_TIMEOUT:
@@ -228,7 +228,7 @@ class Session(Generic[M]):
 
         try:
             if self._refusal is not refusal:
-                self._check_not_refused(decoded.name, request_timeout)
+                await self._check_not_refused(decoded.name, request_timeout)
             return await Attempts(request_timeout, deadline).run(send, self._clock)
         except SessionExpired as error:
             self._ended = str(error)
@@ -243,13 +243,14 @@ class Session(Generic[M]):
             del self._outstanding[serial]
             capacity.release()
 
-    def _check_not_refused(self, name: str, timeout: float) -> None:
+    async def _check_not_refused(self, name: str, timeout: float) -> None:
         """Raise `Busy` for a call that has waited behind a similar, refused one, or follows it at once.
 
         There may be thousands. Their refusals by the member would delay the renewals of locks.
         """
-        if self._refusal is not None and self._refusal[:2] == (name, timeout):
-            raise Busy(self._refusal[2])
+        if (refusal := self._refusal) is not None and refusal[:2] == (name, timeout):
+            await asyncio.sleep(0)  # A caller that retries at once must not keep the event loop.
+            raise Busy(refusal[2])
 
     async def close(self) -> None:
         """Close the session. Idempotent. If there is no leader, the session is left to expire."""

@@ -190,3 +190,18 @@ def test_a_session_spares_an_overloaded_member_most_refusals_but_keeps_it_at_wor
         assert sent_later - sent < 1200  # of 2,000 calls
 
     run(scenario)
+
+
+def test_a_call_that_its_session_refuses_lets_other_tasks_run(run):
+    async def scenario(replica):
+        session, turns = await replica.session(), []
+        calls = [asyncio.create_task(session.submit(Kitchen.cook, dish)) for dish in range(900)]
+        await asyncio.wait(calls, return_when=asyncio.FIRST_EXCEPTION)
+        serial = session.next_serial
+        asyncio.get_running_loop().call_soon(turns.append, 1)
+        with pytest.raises(oarlock.Busy):
+            await session.submit(Kitchen.cook, 0)
+        assert (session.next_serial, turns) == (serial, [1])
+        await asyncio.gather(*calls, return_exceptions=True)
+
+    run(scenario)

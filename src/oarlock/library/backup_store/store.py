@@ -198,15 +198,17 @@ class BackupStore:
         ancestors: dict[Listed, Footer | None] = {}
         if (later := self._footer_of(new)) is None:
             return ancestors, None
+        successor = new
         for each in catalog.before(new):
             # A damaged backup is passed over, so that it hides neither a move nor a fork.
             if (footer := self._footers.get(each) or self._footer_of(each)) is not None:
                 if has_forked(_landmarks_in(footer), _landmarks_in(later)):
+                    ancestors.pop(successor, None)  # It may have the only evidence of the fork.
                     return ancestors, each
                 # A cluster that seems to have moved may be a copy of the disks, while the original is down.
                 if Site.of_backup(footer).differs_from(Site.of_backup(later)):
                     break
-                later = footer
+                successor, later = each, footer
             ancestors[each] = footer
         return ancestors, None
 
