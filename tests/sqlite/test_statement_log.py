@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import sqlite3
 import sys
@@ -251,10 +252,21 @@ def test_an_instance_without_a_replica_may_read_the_clock() -> None:
     assert wild.select("select count(at) from events") == [[2]]
 
 
+@pytest.fixture
+def no_collections():
+    """At the end of the stack, the finalizers of earlier tests' databases would overflow it, too."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    yield
+    if was_enabled:
+        gc.enable()
+
+
 @pytest.mark.parametrize(
     ("how", "text"),
     [("exit", "SystemExit: 3"), ("stack", "RecursionError"), ("memory", "MemoryError"), ("", "was undone")],
 )
+@pytest.mark.usefixtures("no_collections")
 def test_whatever_ends_a_command_fails_only_that_call(how: str, text: str) -> None:
     leader = Leader(Wild())
     note = leader.encode(Wild.note)
@@ -265,6 +277,7 @@ def test_whatever_ends_a_command_fails_only_that_call(how: str, text: str) -> No
     assert_replays(leader)
 
 
+@pytest.mark.usefixtures("no_collections")
 def test_a_caught_stack_overflow_hides_no_write_from_the_log() -> None:
     leader = Leader(Wild())
     _, [[seen]] = leader.apply(
@@ -274,6 +287,7 @@ def test_a_caught_stack_overflow_hides_no_write_from_the_log() -> None:
     assert_replays(leader)
 
 
+@pytest.mark.usefixtures("no_collections")
 def test_a_snapshot_does_not_blame_the_disk_for_a_running_command() -> None:
     class Watched(Wild):
         @oarlock.command
