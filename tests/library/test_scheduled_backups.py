@@ -206,13 +206,7 @@ async def test_empty_members_refuse_to_found_a_cluster_or_restore_one(fleet, she
 
     await until_started(fleet.members.values())
     await lose(fleet, "c")
-    unreadable = oarlock.Backups(shelf.path / "not/mounted", restore=True)
-    try:
-        await fleet.start("c", backups=unreadable)
-    except (oarlock.DataLost, oarlock.Stopped):
-        # If its peers are slow, it learns of its loss after it has opened, and has to be started again.
-        await fleet.stop("c")
-        await fleet.start("c", backups=unreadable)
+    await fleet.start("c", backups=oarlock.Backups(shelf.path / "not/mounted", restore=True))
     assert await add(fleet["c"]) == 6
 
 
@@ -302,6 +296,12 @@ async def test_a_cluster_on_older_disks_keeps_the_backup_whose_index_it_has_pass
     await until(lambda: not later[2].exists())
     assert good.exists()
     await until(lambda: f"{good.name} has entries that this cluster lacks" in findings(fleet["a"]))
+
+    for each in shelf.files():
+        if each <= good:
+            each.rename(tmp_path / each.name)
+    await shelf.gets(await add(fleet["a"]))
+    await until(lambda: not later[0].exists() and "cluster lacks" not in findings(fleet["a"]))
 
 
 async def test_staging_that_ran_while_production_was_down_is_not_its_successor(fleet, shelf, tmp_path):

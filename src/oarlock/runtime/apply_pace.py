@@ -40,7 +40,7 @@ class ApplyPace:
         self._cost = _COST_MIN
         """The seconds for applying one entry."""
         self._leader_cost = _COST_MIN
-        """The seconds for running its command on the leader. They limit the window, but not a slice."""
+        """The seconds for running one command on the leader. They limit the window, but not a slice."""
         self._largest = 0.0
         """The size of the largest recent slice."""
         self._stretch = 1.0

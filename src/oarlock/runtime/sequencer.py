@@ -60,7 +60,7 @@ class Sequencer:
         self._held: deque[tuple[bytes, NodeId]] = deque()
         """The commands with their tags, each with the member that has sent it."""
         self._renewals: list[tuple[bytes, NodeId]] = []
-        """These only wait until the next batch begins, so that no lease expires behind slow calls."""
+        """Held renewals only wait until the next batch begins, so that no lease expires behind slow calls."""
         self._held_bytes = 0
         self._batch_end = 0
         """The index of the last entry of the latest batch, or of the no-op that has begun this term."""
@@ -140,7 +140,7 @@ class Sequencer:
         return all(may_overtake(each[TAG_BYTES:], is_stalled=is_stalled) for each in commands)
 
     def _lets_renewals_pass(self) -> bool:
-        """Between two batches nothing passes, so that the leader catches up with its log."""
+        """Whether renewals may be logged now. Between two batches, the leader has to catch up instead."""
         is_applying = self._applier.is_applying and self.is_behind
         return bool(is_applying or self._slow or self._batch or self._is_stalled())
 

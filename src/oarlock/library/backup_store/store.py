@@ -188,7 +188,7 @@ class BackupStore:
             raise StorageError(
                 f"{self.path_of(fork.name)} has entries that this cluster lacks: it has gone back to older "
                 "disks, or a copy of its disks has run. That backup and the earlier ones are not pruned. "
-                "Restore it, or move it away"
+                "Restore it, or move all of them away"
             )
 
     def _ancestors_of(
