@@ -12,8 +12,10 @@ from typing import Any, NamedTuple
 import pytest
 
 import oarlock
+from oarlock.library import exactly_once
 from oarlock.library.member import safeguards
 from oarlock.library.member.features import Features
+from oarlock.machine.executed import executor
 from oarlock.machine.levels import Since
 from oarlock.raft import transfer
 from tests.polling import PATIENCE, until, until_started
@@ -23,7 +25,7 @@ from tests.sqlite.members import Bank, IndexedBank
 pytestmark = pytest.mark.slow
 
 runs: list[str] = []
-may_end = threading.Event()
+may_end, may_begin = threading.Event(), threading.Event()
 
 
 class Overdrawn(Exception):
@@ -41,6 +43,13 @@ class Till(Bank):
         runs.append(receipt)
         assert not waits or may_end.wait(PATIENCE)
         return receipt
+
+    @oarlock.command
+    def pay_later(self, fails: bool) -> str:
+        assert may_begin.wait(PATIENCE)
+        if fails:
+            self.refuse()
+        return self.pay()
 
     @oarlock.command
     def refuse(self) -> None:
@@ -69,7 +78,9 @@ def _fresh(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
     runs.clear()
     may_end.clear()
+    may_begin.clear()
     yield
+    may_begin.set()
     may_end.set()
 
 
@@ -126,6 +137,34 @@ async def test_only_renewals_pass_a_slow_command_which_nobody_sees(cluster: Clus
     assert follower.peek(Till.receipts) == [await paying] == runs
     await ending
     assert runtime.term == term
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("options", [{}, {"build": "one"}], ids=["plain", "build"])
+async def test_a_retry_behind_a_slow_command_gets_the_outcome_of_its_first_attempt(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, options: dict[str, str], fails: bool
+) -> None:
+    monkeypatch.setattr(executor, "BATCH_SECONDS", 0.0)
+    leader, follower, other = await by_role(await cluster.start_three(Till, election_timeout=1.0, **options))
+
+    def held() -> list[bool]:
+        return [b"pay_later" in each for each, _ in runtime_of(leader).sequencer._held if b"pay" in each]
+
+    async with await follower.session() as session:
+        timeouts = iter([0.5])
+        monkeypatch.setattr(exactly_once, "attempt_seconds", lambda timeout, left: next(timeouts, left))
+        calls = session.submit(Till.pay_later, fails), follower.submit(Till.pay, True)
+        retried, slow = map(asyncio.ensure_future, calls)
+        await until(lambda: held() == [True, False, True])
+        may_begin.set()
+        await until(retried.done)
+        assert held() == [False, True]
+        may_end.set()
+        await slow
+    if fails:
+        assert "Overdrawn: too little" in str(retried.exception())
+    receipts = [slow.result()] if fails else [retried.result(), slow.result()]
+    assert await other.query(Till.receipts) == runs == receipts
 
 
 async def test_a_renewal_that_is_sent_between_slow_commands_is_answered_before_them(cluster: Cluster) -> None:

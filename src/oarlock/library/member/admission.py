@@ -107,9 +107,8 @@ class Admission:
         ticket.number, ticket.deadline = next(self._numbers), self._loop.time() + ticket.timeout
         # A lease must not expire behind its holder's other commands, and a retry may only fetch its outcome.
         call = ticket.call
-        if call.name in self._renewals or (
-            self._lines and self._machine.has_outcome(call.session, call.serial)
-        ):
+        is_applied = self._lines and self._machine.has_outcome(call.session, call.serial)
+        if call.name in self._renewals or is_applied or self._proposer.retries.may_be_delayed(call):
             ticket.caller, ticket.is_urgent = (ticket.caller, call.name), True
         if catch_up is not None:
             ticket.obstacle, ticket.errand = "the member is behind", catch_up

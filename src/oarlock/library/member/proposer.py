@@ -51,7 +51,7 @@ class Proposer:
     def __init__(self, runtime: Runtime, machine: MachineAdapter, waits: Waits) -> None:
         self._runtime = runtime
         self._waits = waits
-        self._retries = Retries(runtime, machine)
+        self.retries = Retries(runtime, machine)
         self._table = machine.extensions.locks
         self._decode_acquire = machine.commands.find(_ACQUIRE).spec.arguments_of
         self._loop = asyncio.get_running_loop()
@@ -63,8 +63,10 @@ class Proposer:
 
     def start(self, call: Call, command: bytes, timeout: float, reply: Reply) -> None:
         """Replicate a command, given decoded and encoded."""
-        if (call.session, call.serial) in self._retries.overdue:
-            return reply.finish_with(partial(self._retry, call, command, timeout))
+        if (call.session, call.serial) in self.retries.overdue:
+            if self._runtime.has_backlog or self.retries.is_applied(call):
+                return reply.finish_with(partial(self._retry, call, command, timeout))
+            return self.propose(command, self.retries.race_first_attempt(call, reply.finish), call, timeout)
         if call.name == _ACQUIRE:
             return self._acquire(command, call, timeout, reply)
         if call.name == KEEP_ALIVE:
@@ -83,7 +85,7 @@ class Proposer:
 
     async def _retry(self, call: Call, command: bytes, timeout: float) -> bytes:
         deadline = self._loop.time() + timeout
-        if (result := await self._retries.await_first_attempt(call, timeout)) is not None:
+        if (result := await self.retries.await_first_attempt(call, timeout)) is not None:
             return result
         self.start(call, command, max(deadline - self._loop.time(), 0.001), reply := AwaitedReply())
         return cast(bytes, await reply.outcome())

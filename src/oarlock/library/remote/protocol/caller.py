@@ -348,4 +348,4 @@ class Caller(ABC, Generic[C, S]):
 
     def outage(self) -> str:
         """Return why a member that is connected logs no command."""
-        return "there is no leader"
+        return "there is no leader, or it is busy with earlier commands"
