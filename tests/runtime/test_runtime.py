@@ -309,6 +309,14 @@ async def test_a_state_machine_that_fails_stops_only_its_own_member() -> None:
         assert await leader.runtime.submit(b"y") == 2
 
 
+async def test_a_stopped_member_names_the_failure_inside_a_task_group() -> None:
+    async with Cluster() as cluster:
+        leader = await cluster.leader()
+        leader.runtime.fail(ExceptionGroup("tasks", [ExceptionGroup("tasks", [OSError("no inodes")])]))
+        with pytest.raises(Stopped, match="no inodes"):
+            await leader.runtime.submit(b"x")
+
+
 async def test_above_its_limits_a_member_is_busy_and_recovers() -> None:
     limits = RuntimeLimits(proposals_max=10, reads_max=10, batch_bytes_max=100)
     async with Cluster(limits=limits) as cluster:

@@ -282,6 +282,8 @@ class ReadyLoop:
         if self._stopped:
             return
         self.stop()
+        while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
+            error = error.exceptions[0]  # The message of a task group does not name the cause.
         if isinstance(error, OarlockError):
             _log.error("this member stops: %s", error)
         else:
