@@ -139,10 +139,10 @@ async def test_only_renewals_pass_a_slow_command_which_nobody_sees(cluster: Clus
     assert runtime.term == term
 
 
-@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize(("fails", "has_room"), [(False, False), (False, True), (True, True)])
 @pytest.mark.parametrize("options", [{}, {"build": "one"}], ids=["plain", "build"])
 async def test_a_retry_behind_a_slow_command_gets_the_outcome_of_its_first_attempt(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, options: dict[str, str], fails: bool
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, options: dict[str, str], fails: bool, has_room: bool
 ) -> None:
     monkeypatch.setattr(executor, "BATCH_SECONDS", 0.0)
     leader, follower, other = await by_role(await cluster.start_three(Till, election_timeout=1.0, **options))
@@ -150,15 +150,22 @@ async def test_a_retry_behind_a_slow_command_gets_the_outcome_of_its_first_attem
     def held() -> list[bool]:
         return [b"pay_later" in each for each, _ in runtime_of(leader).sequencer._held if b"pay" in each]
 
+    def attempt_seconds(timeout: float, left: float) -> float:
+        """Let the first attempt time out, and decide whether the retry has to wait in line."""
+        if timeouts:
+            return timeouts.pop()
+        monkeypatch.setattr(runtime_of(follower), "has_room", lambda: has_room or may_end.is_set())
+        return left
+
     async with await follower.session() as session:
-        timeouts = iter([0.5])
-        monkeypatch.setattr(exactly_once, "attempt_seconds", lambda timeout, left: next(timeouts, left))
+        timeouts, admission = [0.5], follower._access.frontend.admission
+        monkeypatch.setattr(exactly_once, "attempt_seconds", attempt_seconds)
         calls = session.submit(Till.pay_later, fails), follower.submit(Till.pay, True)
         retried, slow = map(asyncio.ensure_future, calls)
-        await until(lambda: held() == [True, False, True])
+        await until(lambda: held() == [True, False] + [True] * has_room and (has_room or admission.waiting))
         may_begin.set()
         await until(retried.done)
-        assert held() == [False, True]
+        assert held() == [False] + [True] * has_room
         may_end.set()
         await slow
     if fails:

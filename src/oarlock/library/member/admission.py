@@ -104,11 +104,19 @@ class Admission:
 
     def enter(self, ticket: Ticket, catch_up: Callable[[], Awaitable[None]] | None = None) -> None:
         """Propose a command, forward it, or put it in line. Raises if it is refused at once."""
+        retries = self._proposer.retries
+        if (ticket.call.session, ticket.call.serial) not in retries.overdue:
+            return self._enter(ticket, catch_up)
+        with retries.racing(ticket):
+            self._enter(ticket, catch_up)
+
+    def _enter(self, ticket: Ticket, catch_up: Callable[[], Awaitable[None]] | None) -> None:
         ticket.number, ticket.deadline = next(self._numbers), self._loop.time() + ticket.timeout
         # A lease must not expire behind its holder's other commands, and a retry may only fetch its outcome.
         call = ticket.call
-        is_applied = self._lines and self._machine.has_outcome(call.session, call.serial)
-        if call.name in self._renewals or is_applied or self._proposer.retries.may_be_delayed(call):
+        if call.name in self._renewals or (
+            self._lines and self._machine.has_outcome(call.session, call.serial)
+        ):
             ticket.caller, ticket.is_urgent = (ticket.caller, call.name), True
         if catch_up is not None:
             ticket.obstacle, ticket.errand = "the member is behind", catch_up

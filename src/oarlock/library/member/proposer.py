@@ -63,10 +63,8 @@ class Proposer:
 
     def start(self, call: Call, command: bytes, timeout: float, reply: Reply) -> None:
         """Replicate a command, given decoded and encoded."""
-        if (call.session, call.serial) in self.retries.overdue:
-            if self._runtime.has_backlog or self.retries.is_applied(call):
-                return reply.finish_with(partial(self._retry, call, command, timeout))
-            return self.propose(command, self.retries.race_first_attempt(call, reply.finish), call, timeout)
+        if (call.session, call.serial) in self.retries.overdue and self.retries.is_needless(call):
+            return reply.finish_with(partial(self._retry, call, command, timeout))
         if call.name == _ACQUIRE:
             return self._acquire(command, call, timeout, reply)
         if call.name == KEEP_ALIVE:

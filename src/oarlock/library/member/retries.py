@@ -6,21 +6,48 @@ none would be answered in time. So a retry waits for the first attempt while the
 is answered from the session's cached outcome.
 
 The first attempt may also be waiting behind slow commands, which looks no different from its loss. Then the
-retry is proposed, and its caller gets the outcome of whichever attempt is applied first.
+retry takes its turn, and its caller gets the outcome of whichever attempt is applied first.
 """
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from oarlock.errors import OarlockError, RequestError, RequestTimeout, Stopped
+from oarlock.library.member.replies import Continuation, Reply, Ticket
 from oarlock.machine import MachineAdapter
 from oarlock.machine.values.calls import Call
 from oarlock.raft import Term
-from oarlock.runtime.proposals import OnDone
 from oarlock.runtime.runtime import Runtime
+
+
+class _Race:
+    """A `Reply` that passes on the first of two outcomes."""
+
+    def __init__(self, reply: Reply) -> None:
+        self._reply: Reply | None = reply
+        self.watching: asyncio.Task[None] | None = None
+
+    def finish(self, result: Any, error: BaseException | None) -> None:
+        if (reply := self._end()) is not None:
+            reply.finish(result, error)
+
+    def finish_with(self, continuation: Continuation) -> None:
+        if (reply := self._end()) is not None:
+            reply.finish_with(continuation)
+
+    def is_abandoned(self) -> bool:
+        return self._reply is None or self._reply.is_abandoned()
+
+    def _end(self) -> Reply | None:
+        if self.watching is not None:
+            self.watching.cancel()
+        # The traceback of a cancelled task refers to this object, which would close a cycle.
+        reply, self._reply, self.watching = self._reply, None, None
+        return reply
 
 
 class Retries:
@@ -42,44 +69,38 @@ class Retries:
             if len(self.overdue) > self._runtime.limits.proposals_max:  # clients that give up leave theirs
                 del self.overdue[next(iter(self.overdue))]
 
-    def may_be_delayed(self, call: Call) -> bool:
-        """Whether an earlier attempt has timed out, although its leader may still log it."""
-        return bool(self.overdue) and self.overdue.get((call.session, call.serial)) == self._runtime.term
+    def is_needless(self, call: Call) -> bool:
+        """Whether the first attempt of an overdue command is applied, or may be waiting for a slow link."""
+        is_same_term = self.overdue.get((call.session, call.serial)) == self._runtime.term
+        return self._is_applied(call) or (is_same_term and self._runtime.has_backlog)
 
-    def is_applied(self, call: Call) -> bool:
+    def _is_applied(self, call: Call) -> bool:
         """Whether a command's outcome is cached, and the index that goes into a response includes it."""
         machine = self._machine
         return machine.has_outcome(call.session, call.serial) and machine.changed_at <= machine.applied_index
 
-    def race_first_attempt(self, call: Call, on_done: OnDone) -> OnDone:
-        """Return the callback for the proposal of a retry. `on_done` gets the earlier of the two outcomes."""
-        runtime, is_done = self._runtime, False
-        del self.overdue[call.session, call.serial]
+    @contextmanager
+    def racing(self, ticket: Ticket) -> Iterator[None]:
+        """Let the first attempt answer the retry that a block admits, unless the retry is faster."""
+        ticket.reply = race = _Race(ticket.reply)
+        yield
+        if not race.is_abandoned():
+            race.watching = asyncio.create_task(self._watch(ticket.call, ticket.timeout, race))
 
-        def finish(result: Any, error: BaseException | None) -> None:
-            nonlocal is_done
-            if not is_done:
-                is_done = True
-                watching.cancel()
-                on_done(result, error)
-
-        async def watch() -> None:
-            with suppress(RequestError):  # The proposal fails as well.
-                await runtime.until(lambda: self.is_applied(call))
-                runtime.check_state()
-                self._report_outcome(call, finish)
-
-        watching = asyncio.create_task(watch())
-        return finish
-
-    def _report_outcome(self, call: Call, on_done: OnDone) -> None:
+    async def _watch(self, call: Call, timeout: float, race: _Race) -> None:
+        try:
+            async with asyncio.timeout(timeout):
+                await self._runtime.until(lambda: self._is_applied(call))
+            self._runtime.check_state()
+        except (TimeoutError, RequestError):
+            return  # The retry reports it.
+        self.overdue.pop((call.session, call.serial), None)
         try:
             result = self._machine.cached_result(call)
         except OarlockError as error:
-            on_done(None, error)
-        else:
-            if result is not None:
-                on_done(result, None)
+            return race.finish(None, error)
+        if result is not None:
+            race.finish(result, None)
 
     async def await_first_attempt(self, call: Call, timeout: float) -> bytes | None:
         """Return the result of the first attempt, or None if it may be lost. It is then no longer overdue."""
@@ -87,7 +108,7 @@ class Retries:
         term = self.overdue.get(key)  # Another retry may have removed it meanwhile.
 
         def is_decided() -> bool:
-            return self.is_applied(call) or runtime.term != term or not runtime.has_backlog
+            return self._is_applied(call) or runtime.term != term or not runtime.has_backlog
 
         try:
             async with asyncio.timeout(timeout):
@@ -98,4 +119,4 @@ class Retries:
             raise Stopped(str(error), outcome_unknown=True) from None
         self.overdue.pop(key, None)
         runtime.check_state()
-        return self._machine.cached_result(call) if self.is_applied(call) else None
+        return self._machine.cached_result(call) if self._is_applied(call) else None
