@@ -18,6 +18,7 @@ from oarlock.library.member.features import Features
 from oarlock.machine.executed import executor
 from oarlock.machine.levels import Since
 from oarlock.raft import transfer
+from oarlock.runtime import gathering
 from tests.polling import PATIENCE, until, until_started
 from tests.sqlite.cluster import Cluster, close_without_snapshot
 from tests.sqlite.members import Bank, IndexedBank
@@ -172,6 +173,24 @@ async def test_a_retry_behind_a_slow_command_gets_the_outcome_of_its_first_attem
         assert "Overdrawn: too little" in str(retried.exception())
     receipts = [slow.result()] if fails else [retried.result(), slow.result()]
     assert await other.query(Till.receipts) == runs == receipts
+
+
+@pytest.mark.parametrize(("late", "seconds", "held"), [(2, 3600, 6), (2, 0.2, 8), (4, 3600, 10)])
+async def test_only_a_few_late_calls_wait_for_the_batch_of_their_follower_and_not_for_long(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, late: int, seconds: float, held: int
+) -> None:
+    leader, follower, _ = await by_role(await cluster.start_three(Till, election_timeout=1.0))
+    await follower.submit(Till.sql, "select 1")
+    monkeypatch.setattr(gathering, "_STRAGGLER_SECONDS_MAX", seconds)
+    monkeypatch.setattr(runtime_of(follower), "has_room", lambda: True)
+    calls = [asyncio.ensure_future(follower.submit(Till.pay, True)) for _ in range(6)]
+    await until(lambda: runs)
+    calls += [asyncio.ensure_future(follower.submit(Till.pay)) for _ in range(late)]
+    await until(lambda: runtime_of(follower).pending == len(calls))
+    assert await follower.query(Till.receipts) == []  # Whatever was sent before has now reached the leader.
+    await until(lambda: len(runtime_of(leader).sequencer._held) == held)
+    may_end.set()
+    assert await asyncio.gather(*calls) == runs
 
 
 async def test_a_renewal_that_is_sent_between_slow_commands_is_answered_before_them(cluster: Cluster) -> None:

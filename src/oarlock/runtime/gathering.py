@@ -1,4 +1,4 @@
-"""Decides how long a leader holds back its callers' commands, to propose them in fewer batches.
+"""Decides how long a member holds back its callers' commands, to propose them in fewer batches.
 
 Each member pays for a batch with a message, a write and a reply, which cost far more than a small command.
 Callers that wait for their results would otherwise trickle in, each with its own batch. So while several
@@ -8,6 +8,10 @@ callers keep a leader busy, their commands wait for two things:
 - The next commands of that batch's callers, if the load is *steady*: as many commands are pending at this
   commit as at the one before. Each caller then seems to send a command as soon as it has a result. Commands
   that arrive at random rarely look like that, and gain nothing from the wait.
+
+A leader that runs commands has one batch in flight. If a few of a follower's callers fell out of step, they
+would keep a batch of their own for ever, and the others would wait for its commit. So the follower holds such
+*stragglers* back until the larger batch is applied, before which the leader would not run them anyway.
 
 Safety does not depend on this module.
 """
@@ -28,6 +32,8 @@ _CALLERS_MIN = 4
 """With fewer pending commands, a batch cannot grow enough to make up for the wait."""
 _BYTES_MAX = 64 << 10
 """From this size on, the pending commands cost more than their batch."""
+_STRAGGLER_SHARE, _STRAGGLER_SECONDS_MAX = 1 / 3, 0.035
+"""Stragglers are at most this share of the pending commands, and wait at most this long."""
 
 
 class Gathering:
@@ -68,6 +74,14 @@ class Gathering:
             # Until the previous batch is applied, its commands still count as pending.
             return raft.applied_index < self._last_index or proposals.count < proposals.awaited
         return raft.log.commit_index < raft.log.last_index and proposals.count >= _CALLERS_MIN
+
+    def holds_stragglers(self, now: float) -> bool:
+        """Return whether the queued commands should wait, on a follower whose leader runs commands."""
+        raft, proposals = self._raft, self._proposals
+        if raft.leader_id == raft.id or not _CALLERS_MIN <= proposals.count < SMALL_BATCH:
+            return False
+        self.deadline = self._sent_at + _STRAGGLER_SECONDS_MAX
+        return now < self.deadline and 0 < proposals.count_queued() <= _STRAGGLER_SHARE * proposals.count
 
     def _committed(self, now: float) -> None:
         pending = self._proposals.count

@@ -248,6 +248,10 @@ class Proposals:
         if bundle is not None and len(bundle.commands) > 1:
             bundle.deadline = asyncio.get_running_loop().time() + bundle.timeout
 
+    def count_queued(self) -> int:
+        """Return the number of proposals that are waiting to be sent."""
+        return sum(len(self._waiting[tag].commands) for tag in self.queued if tag in self._waiting)
+
     def send(self, raft: Raft, now: float) -> None:
         """Append the queued proposals if this member is the leader, or forward them to a known leader."""
         self._seal()

@@ -165,7 +165,8 @@ class ReadyLoop:
                     return
                 self.raft.timeout(now)
             self._iterations_read = 0
-            is_gathering = self._gathering.holds(now)
+            has_stragglers = self.sequencer is not None and self._holds_stragglers(self.sequencer, now)
+            is_gathering = has_stragglers or self._gathering.holds(now)
             self._propose(now, sends=bool(self.proposals.queued) and not is_gathering)
             if self.reads.queued:
                 self.reads.ask(self.raft, now)
@@ -174,7 +175,8 @@ class ReadyLoop:
             ready = self.raft.ready()
             if ready is not None:
                 self._process(ready)
-                if self.raft.has_more or (self.sequencer and self.sequencer.is_due):
+                is_due = self.sequencer and (self.sequencer.is_due or (has_stragglers and ready.committed))
+                if self.raft.has_more or is_due:
                     self.schedule()  # in the next iteration, so that other tasks can run
             if self.raft.leader_id != self.observations.leader:
                 self.observations.led_by(self.raft.leader_id)
@@ -185,6 +187,9 @@ class ReadyLoop:
                 self._set_timer(self._gathering.deadline if is_gathering else math.inf)
         except Exception as error:
             self.fail(error)
+
+    def _holds_stragglers(self, sequencer: Sequencer, now: float) -> bool:
+        return bool(self.proposals.queued) and sequencer.is_active and self._gathering.holds_stragglers(now)
 
     def _propose(self, now: float, *, sends: bool) -> None:
         if sends:
