@@ -161,6 +161,7 @@ async def test_a_retry_behind_a_slow_command_gets_the_outcome_of_its_first_attem
     async with await follower.session() as session:
         timeouts, admission = [0.5], follower._access.frontend.admission
         monkeypatch.setattr(exactly_once, "attempt_seconds", attempt_seconds)
+        monkeypatch.setattr(runtime_of(follower), "has_room", lambda: True)
         calls = session.submit(Till.pay_later, fails), follower.submit(Till.pay, True)
         retried, slow = map(asyncio.ensure_future, calls)
         await until(lambda: held() == [True, False] + [True] * has_room and (has_room or admission.waiting))

@@ -66,7 +66,7 @@ class Retries:
     def _note_overdue(self, call: object, term: Term) -> None:
         if isinstance(call, Call) and call.serial:
             self.overdue[call.session, call.serial] = term
-            if len(self.overdue) > self._runtime.limits.proposals_max:  # clients that give up leave theirs
+            if len(self.overdue) > self._runtime.limits.proposals_max:  # Lost attempts leave theirs.
                 del self.overdue[next(iter(self.overdue))]
 
     def is_needless(self, call: Call) -> bool:
@@ -90,10 +90,12 @@ class Retries:
     async def _watch(self, call: Call, timeout: float, race: _Race) -> None:
         try:
             async with asyncio.timeout(timeout):
-                await self._runtime.until(lambda: self._is_applied(call))
+                await self._runtime.until(lambda: race.is_abandoned() or self._is_applied(call))
             self._runtime.check_state()
         except (TimeoutError, RequestError):
             return  # The retry reports it.
+        if race.is_abandoned():
+            return
         self.overdue.pop((call.session, call.serial), None)
         try:
             result = self._machine.cached_result(call)
