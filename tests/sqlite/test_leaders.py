@@ -194,6 +194,21 @@ async def test_only_a_few_late_calls_wait_for_the_batch_of_their_follower_and_no
     assert await asyncio.gather(*calls) == runs
 
 
+async def test_a_late_renewal_does_not_wait_for_the_batch_of_its_follower(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, follower, _ = await by_role(await cluster.start_three(Till, election_timeout=1.0))
+    monkeypatch.setattr(gathering, "_STRAGGLER_SECONDS_MAX", 3600)
+    monkeypatch.setattr(runtime_of(follower), "has_room", lambda: True)
+    async with follower.lock("held", ttl=3600) as lock:
+        calls = asyncio.gather(*(follower.submit(Till.pay, True) for _ in range(6)))
+        await until(lambda: runs)
+        await lock._renew(lock._handle)
+        assert len(runs) == 1
+        may_end.set()
+        await calls
+
+
 async def test_a_renewal_that_is_sent_between_slow_commands_is_answered_before_them(cluster: Cluster) -> None:
     _, follower, _ = await by_role(await cluster.start_three(Till, election_timeout=1.0))
     async with follower.lock("held", ttl=3600) as lock:

@@ -80,6 +80,8 @@ class Gathering:
         raft, proposals = self._raft, self._proposals
         if raft.leader_id == raft.id or not _CALLERS_MIN <= proposals.count < SMALL_BATCH:
             return False
+        if proposals.size >= _BYTES_MAX or proposals.has_urgent_queued():
+            return False
         self.deadline = self._sent_at + _STRAGGLER_SECONDS_MAX
         return now < self.deadline and 0 < proposals.count_queued() <= _STRAGGLER_SHARE * proposals.count
 

@@ -252,6 +252,9 @@ class Proposals:
         """Return the number of proposals that are waiting to be sent."""
         return sum(len(self._waiting[tag].commands) for tag in self.queued if tag in self._waiting)
 
+    def has_urgent_queued(self) -> bool:
+        return any(self._waiting[tag].is_urgent for tag in self.queued if tag in self._waiting)
+
     def send(self, raft: Raft, now: float) -> None:
         """Append the queued proposals if this member is the leader, or forward them to a known leader."""
         self._seal()
