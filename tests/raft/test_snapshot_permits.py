@@ -9,7 +9,8 @@ import pytest
 from oarlock.raft import snapshot_permits
 from oarlock.raft.messages import AppendEntries, SnapshotPermit, SnapshotPermitReply
 from oarlock.raft.raft import Raft
-from tests.raft.alone import core, established, sent
+from oarlock.raft.types import Change
+from tests.raft.alone import acknowledge, core, established, sent
 
 
 def ask(raft: Raft, *members: int, done: bool = False) -> list[bool]:
@@ -44,6 +45,15 @@ def test_the_permit_of_a_dead_member_expires() -> None:
     assert ask(raft, 3) == [False]
     raft.now += 0.2
     assert ask(raft, 3) == [True]
+
+
+def test_a_removed_member_loses_its_permit() -> None:
+    raft = established()
+    assert ask(raft, 3, 2) == [True, False]
+    raft.change_membership(Change(remove=(3,)), raft.now)
+    acknowledge(raft, 2, 3)
+    sent(raft)
+    assert ask(raft, 2) == [True]
 
 
 def test_the_leader_needs_a_permit_too() -> None:

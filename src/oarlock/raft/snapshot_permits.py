@@ -60,7 +60,8 @@ def step(raft: Raft, message: SnapshotPermit) -> None:
 def decide(raft: Raft, message: SnapshotPermit) -> bool:
     """Update the table of snapshot writers, and return whether the sender may write a snapshot."""
     leading = leading_of(raft)
-    permits = {holder: until for holder, until in leading.permits.items() if until > raft.now}
+    members = raft.id, *leading.progress  # A removed member never releases its permit.
+    permits = {each: until for each, until in leading.permits.items() if until > raft.now and each in members}
     leading.permits = permits
     if message.done:
         permits.pop(message.sender, None)
