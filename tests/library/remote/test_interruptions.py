@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from oarlock.library.remote import pool
+from oarlock.library.remote import lane, pool
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.sync import held_lease
 from oarlock.sync.background import wait
@@ -87,6 +87,18 @@ def test_an_interrupted_command_runs_at_most_once_and_before_the_next(client):
         assert hits.get("a") == 0
 
     at_every_step(lambda: (hits.add("a"), hits.pop("a")), check)
+
+
+@pytest.mark.parametrize("client", ["in the calling thread"], indirect=True)
+def test_a_lane_that_cannot_connect_is_given_back(client, monkeypatch):
+    hits = client.counter("hits")
+
+    def refuse(*_):
+        raise lane.Detour
+
+    monkeypatch.setattr(lane.Backoff, "check", refuse)
+    at_every_step(lambda: hits.add("a"), lambda: hits.pop("a"))
+    assert len(client._client._access.link.pool._turns) <= 1  # A sweep takes one at a time.
 
 
 @pytest.mark.slow

@@ -107,6 +107,7 @@ class Pool:
                 turn.claim = None  # Its caller knows what has happened.
                 if not (isinstance(error, RequestError) and error.outcome_unknown):
                     lane.unfinished = None
+                self._give_back(turn)
                 raise
             if turn.claim is not None:
                 turn.claim.result = result
