@@ -76,14 +76,16 @@ class Gathering:
         return raft.log.commit_index < raft.log.last_index and proposals.count >= _CALLERS_MIN
 
     def holds_stragglers(self, now: float) -> bool:
-        """Return whether the queued commands should wait, on a follower whose leader runs commands."""
+        """On a follower whose leader runs commands, return whether the queued ones wait until `deadline`."""
         raft, proposals = self._raft, self._proposals
         if raft.leader_id == raft.id or not _CALLERS_MIN <= proposals.count < SMALL_BATCH:
             return False
         if proposals.size >= _BYTES_MAX or proposals.has_urgent_queued():
             return False
+        if not 0 < proposals.count_queued() <= _STRAGGLER_SHARE * proposals.count:
+            return False
         self.deadline = self._sent_at + _STRAGGLER_SECONDS_MAX
-        return now < self.deadline and 0 < proposals.count_queued() <= _STRAGGLER_SHARE * proposals.count
+        return now < self.deadline
 
     def _committed(self, now: float) -> None:
         pending = self._proposals.count

@@ -175,9 +175,10 @@ class ReadyLoop:
             ready = self.raft.ready()
             if ready is not None:
                 self._process(ready)
-                is_due = self.sequencer and (self.sequencer.is_due or (has_stragglers and ready.committed))
-                if self.raft.has_more or is_due:
+                if self.raft.has_more or (self.sequencer and self.sequencer.is_due):
                     self.schedule()  # in the next iteration, so that other tasks can run
+                if has_stragglers and ready.committed:
+                    self.schedule()  # The callers that return join the stragglers, which wakes nobody.
             if self.raft.leader_id != self.observations.leader:
                 self.observations.led_by(self.raft.leader_id)
                 self._elections.log_change()

@@ -63,7 +63,8 @@ class Proposer:
 
     def start(self, call: Call, command: bytes, timeout: float, reply: Reply) -> None:
         """Replicate a command, given decoded and encoded."""
-        if (call.session, call.serial) in self.retries.overdue and self.retries.is_needless(call):
+        is_overdue = (call.session, call.serial) in self.retries.overdue
+        if is_overdue and self.retries.should_await_first_attempt(call):
             return reply.finish_with(partial(self._retry, call, command, timeout))
         if call.name == _ACQUIRE:
             return self._acquire(command, call, timeout, reply)

@@ -66,10 +66,11 @@ class Retries:
     def _note_overdue(self, call: object, term: Term) -> None:
         if isinstance(call, Call) and call.serial:
             self.overdue[call.session, call.serial] = term
-            if len(self.overdue) > self._runtime.limits.proposals_max:  # Lost attempts leave theirs.
+            if len(self.overdue) > self._runtime.limits.proposals_max:
+                # Nothing else removes the entry of a lost attempt, or of a client that has given up.
                 del self.overdue[next(iter(self.overdue))]
 
-    def is_needless(self, call: Call) -> bool:
+    def should_await_first_attempt(self, call: Call) -> bool:
         """Whether the first attempt of an overdue command is applied, or may be waiting for a slow link."""
         is_same_term = self.overdue.get((call.session, call.serial)) == self._runtime.term
         return self._is_applied(call) or (is_same_term and self._runtime.has_backlog)
@@ -81,7 +82,7 @@ class Retries:
 
     @contextmanager
     def racing(self, ticket: Ticket) -> Iterator[None]:
-        """Let the first attempt answer the retry that a block admits, unless the retry is faster."""
+        """Admit a retry inside this block, so that its caller gets the outcome of the faster attempt."""
         ticket.reply = race = _Race(ticket.reply)
         yield
         if not race.is_abandoned():
