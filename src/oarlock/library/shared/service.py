@@ -67,6 +67,9 @@ class SharedService(Service):
         self._linger = LINGER_SECONDS
         self._exit = asyncio.Event()
         self._timer = self._loop.call_later(self._linger, self._exit.set)
+        self._expects_starter = True
+        """Whether the worker that has started this process may still connect. Others can overtake it."""
+        self._loop.call_later(self._linger, self._give_up_on_starter)
         self._update: StatusUpdate | None = None
         self._updated_at = 0.0
         self._checked_sources: tuple[object, ...] = ()
@@ -100,6 +103,8 @@ class SharedService(Service):
             return self._accept_optional(connection)
         self._codes[connection] = worker.code
         self._builds[connection] = worker.build_with(self._files)
+        if (worker.code, self._builds[connection]) == (self._greeting.code, self._build):
+            self._expects_starter = False
         if worker.may_overlap:
             self._overlapping.add(connection)
         if self._epoch is None:
@@ -188,18 +193,23 @@ class SharedService(Service):
         if not self._codes:
             self._exit.set()
 
+    def _give_up_on_starter(self) -> None:
+        if self._expects_starter and not self._exiting:
+            self._expects_starter = False
+            self._exit_if_outdated()
+
     def _exit_if_outdated(self) -> None:
         """Exit if this process runs outdated code, and a restart would load the code that the workers run."""
         builds, build = set(self._builds.values()), self._build
         if builds - {build}:
             # An old worker would start the new files under the old name, so the last one has to be gone.
-            if build not in builds:
+            if build not in builds and not self._expects_starter:
                 _log.warning("the workers have another build, so the shared member restarts")
                 self._exit.set()
             return
         own, codes = self._access.code, set(self._codes.values())
         # The first worker may have imported older files: for it, a new process would be no different.
-        deserted = codes.isdisjoint({own, self._greeting.code})
+        deserted = codes.isdisjoint({own, self._greeting.code}) and not self._expects_starter
         if codes - {own} and (deserted or code_of(self._access.sources) != own):
             _log.warning("the code of the state machine has changed, so the shared member restarts")
             self._exit.set()
