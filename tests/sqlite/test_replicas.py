@@ -11,6 +11,7 @@ import sys
 import threading
 from contextlib import closing
 from functools import partial
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,21 @@ from tests.sqlite.members import Bank, IndexedBank, Script
 from tests.test_docs import ROOT
 
 pytestmark = pytest.mark.slow
+
+
+async def test_a_follower_merges_batches_only_while_nobody_watches_it(cluster: Cluster) -> None:
+    replicas = await cluster.start_three(Bank)
+    follower, writer = next(pair for pair in permutations(replicas, 2) if not pair[0].is_leader)
+    raft = follower._access.running().raft
+    assert raft.config.unwatched_interval > 0
+    await until(lambda: raft.apply_policy.unwatched)
+
+    watch = aiter(follower.watch(Bank.last_id))
+    assert await anext(watch) == 0
+    changed = asyncio.ensure_future(anext(watch))
+    await until(lambda: not raft.apply_policy.unwatched)
+    await writer.submit(Bank.transfer, "ann", "bob", 5)
+    assert await changed == 1
 
 
 async def test_clients_have_sessions_locks_watches_and_commands(cluster: Cluster, caplog: Any) -> None:

@@ -34,6 +34,7 @@ from oarlock.library.member.monitoring import MoreMetrics, serve_pages
 from oarlock.library.member.tie_breaker import pass_leadership_on
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine
+from oarlock.machine.backends.base import Backend
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.pause_findings import StarvationLog
 from oarlock.node.node import Node
@@ -44,7 +45,7 @@ from oarlock.raft import Config, Member
 from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.runtime.runtime import Runtime
-from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime.settings import UNWATCHED_INTERVAL, Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.status import Status
 from oarlock.storage import DataDir
 from oarlock.storage.archive import Archive
@@ -181,6 +182,14 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         inbound = server_context(self.certificates) if self.address.tls else None
         return inbound, client_context(self.certificates)
 
+    def _config_for(self, backend: Backend) -> Config:
+        """Return the core's settings for a kind of state."""
+        # A database pays for each batch with a transaction, so an unwatched follower merges small ones.
+        interval = UNWATCHED_INTERVAL if backend.has_transactions else self.config.unwatched_interval
+        return msgspec.structs.replace(
+            self.config, keep_uncovered=backend.is_derived, unwatched_interval=interval
+        )
+
     async def _start(
         self,
         machine: CheckedMachine,
@@ -196,7 +205,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             bootstrap=origin.bootstrap,
             join=origin.join,
             peers=origin.members or (Member(0, origin.name, (origin.peer_url,)),),
-            config=msgspec.structs.replace(self.config, keep_uncovered=machine.adapter.backend.is_derived),
+            config=self._config_for(machine.adapter.backend),
             own=self.own,
             policy=self.policy,
             limits=self.limits,
