@@ -55,7 +55,7 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
 
     def allows(self, build: Build) -> bool:
         """Whether a member with this build may execute the commands of this tenure."""
-        return build.matches((self.build, self.sources)) or not self.number
+        return not self.number or build.matches((self.build, self.sources))
 
     def voids(self, stamp: int) -> bool:
         """Whether a command of the application has no effect if it is logged in this tenure."""
