@@ -21,7 +21,7 @@ APP = """
 import oarlock
 from oarlock.library.shared import service
 
-service.LINGER_SECONDS = {linger}
+service.LINGER_SECONDS, service.STARTER_SECONDS = {linger}, {patience}
 
 class App(oarlock.StateMachine):
     count: int = 0
@@ -72,9 +72,11 @@ class Host:
         self.data = directory / "a"
         (directory / "worker.py").write_text(WORKER)
 
-    def paused_worker(self, release: int, role: str, linger: float) -> subprocess.Popen[str]:
+    def paused_worker(self, release: int, role: str, patience: float) -> subprocess.Popen[str]:
+        """Start a worker. A member with its files waits for its starter for `patience` seconds."""
+        source = APP.format(release=release, linger=PATIENCE, patience=patience)
         # The size differs as well, because a file's time may be too coarse to show the change.
-        (self._code / "app.py").write_text(APP.format(release=release, linger=linger) + "\n" * release)
+        (self._code / "app.py").write_text(source + "\n" * release)
         build = f"build-{release}" if self._has_build else ""
         command = [sys.executable, "-B", self._code / "worker.py", self.data, self._url, build, role]
         worker = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

@@ -34,14 +34,14 @@ pytestmark = pytest.mark.slow
 async def test_a_follower_merges_batches_only_while_nobody_watches_it(cluster: Cluster) -> None:
     replicas = await cluster.start_three(Bank)
     follower, writer = next(pair for pair in permutations(replicas, 2) if not pair[0].is_leader)
-    raft = follower._access.running().raft
-    assert raft.config.unwatched_interval > 0
-    await until(lambda: raft.apply_policy.unwatched)
+    runtime = follower._access.running()
+    assert runtime.raft.config.unwatched_interval > 0
+    await until(lambda: runtime.raft.apply_policy.unwatched)
 
     watch = aiter(follower.watch(Bank.last_id))
     assert await anext(watch) == 0
     changed = asyncio.ensure_future(anext(watch))
-    await until(lambda: not raft.apply_policy.unwatched)
+    await until(runtime.is_watched)
     await writer.submit(Bank.transfer, "ann", "bob", 5)
     assert await changed == 1
 

@@ -508,7 +508,10 @@ class Replica(ClusterHandle[M]):
 def _core_config(
     election_timeout: float | None, heartbeat_interval: float, *, lease_reads: bool, may_batch: bool
 ) -> Config:
-    """Return the settings of the core. With `may_batch`, an unwatched follower applies in batches."""
+    """Return the settings of the core. With `may_batch`, an unwatched follower applies in batches.
+
+    A follower with a database always does, which `Assembly` decides, because it knows the state machine.
+    """
     return Config(
         id=1,
         election_timeout=ELECTION_TIMEOUT if election_timeout is None else election_timeout,

@@ -35,6 +35,8 @@ _log = logging.getLogger("oarlock.library")
 
 LINGER_SECONDS = 3.0
 """How long the member waits for a worker before it shuts down: web servers replace workers one by one."""
+STARTER_SECONDS = 3.0
+"""How long the member expects the worker that has started it. That worker may have died meanwhile."""
 _POLL_SECONDS = 0.05
 """How often the member checks for a new leader or configuration."""
 
@@ -69,7 +71,7 @@ class SharedService(Service):
         self._timer = self._loop.call_later(self._linger, self._exit.set)
         self._expects_starter = True
         """Whether the worker that has started this process may still connect. Others can overtake it."""
-        self._loop.call_later(self._linger, self._give_up_on_starter)
+        self._loop.call_later(STARTER_SECONDS, self._give_up_on_starter)
         self._update: StatusUpdate | None = None
         self._updated_at = 0.0
         self._checked_sources: tuple[object, ...] = ()
