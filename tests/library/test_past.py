@@ -102,6 +102,10 @@ def has_archived_checksums(data: Path, index: int) -> None:
     assert any(int(each.name[:16], 16) >= index for each in data.glob("archive/*.sums"))
 
 
+def has_archived_entry(data: Path, index: int) -> None:
+    assert any(int(each.name[:16], 16) >= index for each in data.glob("archive/*.log"))
+
+
 def rows_at(data: Path, index: int | None, machine: Store | None = None) -> dict[int, int]:
     oarlock.replay(machine := machine or Store(), data, until=index)
     return machine.rows
@@ -363,9 +367,13 @@ def test_0_5_opens_a_directory_with_an_archive_and_leaves_a_gap(
     member: Make, data: Path, url: str, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     with member(Store()) as replica:
-        early = fill(replica, 1)
         fill(replica, 1)
-        insist(lambda: has_archived_checksums(data, early + 1))
+        replica.submit(Store.add, 0, 1)
+        early = replica.status().applied_index
+        for _ in range(2):  # The segment with that entry may reach beyond the next snapshot.
+            fill(replica, 0)
+        insist(lambda: has_archived_checksums(data, early))
+        insist(lambda: has_archived_entry(data, early))
         for key in range(30):
             replica.submit(Store.add, key, 1)
     archived = sorted(data.glob("archive/*"))
@@ -383,6 +391,6 @@ def test_0_5_opens_a_directory_with_an_archive_and_leaves_a_gap(
     with member(Store()) as replica:
         late = fill(replica, 1)
         fill(replica, 1)
-    assert (rows_at(data, early + 1)[0], rows_at(data, late)[0]) == (2, 1004)
+    assert (rows_at(data, early)[0], rows_at(data, late)[0]) == (2, 1004)
     with pytest.raises(oarlock.StorageError, match="are missing"):
         rows_at(data, rolled_back - 1)
