@@ -182,7 +182,7 @@ class BuildGate:
                     return place + 1  # The next entries are judged by the new tenure.
                 self.awaits = new
                 return place
-            if self.own.name and not tenure.number and self._is_too_new(entry):
+            if not tenure.number and self._is_too_new(entry):
                 if not place:
                     self._held_version = version = _version_in(tenure, entry)
                     self.lose_state(NewerVersion(f"the state was migrated to version {version}"))
@@ -208,7 +208,7 @@ class BuildGate:
 
     def _is_too_new(self, entry: Entry) -> bool:
         """Whether an entry from before the first tenure switches to a version that this build lacks."""
-        return _version_in(self.tenure, entry) > self._adapter.code_version
+        return bool(self.own.name) and _version_in(self.tenure, entry) > self._adapter.code_version
 
     def _may_inherit(self, index: int, name: str) -> bool:
         return index <= self.inherited_at and rules.may_inherit(
