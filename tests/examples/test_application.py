@@ -83,6 +83,36 @@ def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fork_programs: None) 
 
 
 @pytest.mark.peers
+def test_members_that_began_empty_get_the_file_with_the_current_class(shell: Shell, tmp_path: Path) -> None:
+    before, _, app, later_notes = blocks(TUTORIAL, "python")
+    move_in, start_three, *_ = blocks(TUTORIAL, "sh")
+    lines = dict(zip("abc", start_three.splitlines(), strict=True))
+    [restore] = re.findall(r"`(oarlock replica restore [^`]+)`", TUTORIAL.read_text())
+
+    def start_all() -> None:
+        for name, line in lines.items():
+            shell.start(name, line)
+        for name in lines:
+            shell.until_healthy(name)
+
+    exec(before, {})
+    Path("notes.py").write_text(later_notes)
+    # The three hosts share one file system here, so each has a directory in the place of /var/lib/notes.
+    Path("app.py").write_text(app.replace('f"data/{name}"', f'f"{tmp_path}/hosts/{{name}}"'))
+    shell.run(move_in)  # This restores the file where no member looks for it.
+    start_all()
+    shell.expect("curl 127.0.0.1:8002/notes", "[]\n")
+
+    shell.stop("abc")
+    shell.run("mkdir -p aside backups; mv hosts backups aside")
+    for name in lines:
+        on_host = restore.replace("/var/lib/notes", f"{tmp_path}/hosts/{name}")
+        shell.run(". ./settings; " + on_host.replace("--name a", f"--name {name}"))
+    start_all()
+    migrated = '[{"body":"needs paint","saved":"…","size":11,"title":"boat"}]\n'
+    shell.expect("curl 127.0.0.1:8002/notes", migrated)
+
+
 def test_a_file_moves_in_is_migrated_and_returns_from_a_backup(shell: Shell) -> None:
     before, notes, app, later_notes = blocks(TUTORIAL, "python")
     move_in, start_three, first_calls, later_calls, lose_disks = blocks(TUTORIAL, "sh")

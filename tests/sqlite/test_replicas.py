@@ -11,7 +11,6 @@ import sys
 import threading
 from contextlib import closing
 from functools import partial
-from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +32,7 @@ pytestmark = pytest.mark.slow
 
 async def test_a_follower_merges_batches_only_while_nobody_watches_it(cluster: Cluster) -> None:
     replicas = await cluster.start_three(Bank)
-    follower, writer = next(pair for pair in permutations(replicas, 2) if not pair[0].is_leader)
+    follower, writer, *_ = sorted(replicas, key=lambda each: each.is_leader)
     runtime = follower._access.running()
     assert runtime.raft.config.unwatched_interval > 0
     await until(lambda: runtime.raft.apply_policy.unwatched)
@@ -41,7 +40,7 @@ async def test_a_follower_merges_batches_only_while_nobody_watches_it(cluster: C
     watch = aiter(follower.watch(Bank.last_id))
     assert await anext(watch) == 0
     changed = asyncio.ensure_future(anext(watch))
-    await until(runtime.is_watched)
+    await until(lambda: runtime.is_watched() and not runtime.raft.apply_policy.unwatched)
     await writer.submit(Bank.transfer, "ann", "bob", 5)
     assert await changed == 1
 
