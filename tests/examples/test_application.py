@@ -72,7 +72,8 @@ class Shell:
 def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fork_programs: None) -> Iterator[Shell]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
-    monkeypatch.setenv(ALSO_PRELOAD, "flask gunicorn.app.wsgiapp oarlock.sync.replica oarlock.sqlite.machine")
+    # gunicorn is not preloaded, because it would keep the working directory of the first test.
+    monkeypatch.setenv(ALSO_PRELOAD, "flask oarlock.sync.replica oarlock.sqlite.machine")
     monkeypatch.setenv("no_proxy", "*")
     with contextlib.closing(PortReservation()) as ports:
         shell = Shell(ports)
