@@ -13,6 +13,7 @@ import pytest
 
 from tests import tiers
 
+RELEASE_0_8 = "58725c99"
 RELEASE_0_7 = "402712c4"
 RELEASE_0_6 = "78ec0932"
 RELEASE_0_5 = "f21fb9fb"
@@ -22,6 +23,7 @@ PEER_RELEASES = (
     pytest.param(RELEASE_0_5, id="0.5"),
     pytest.param(RELEASE_0_6, id="0.6"),
     pytest.param(RELEASE_0_7, id="0.7"),
+    pytest.param(RELEASE_0_8, id="0.8"),
 )
 """The releases whose members work with today's, as parameters of a test or a fixture."""
 RELEASE_0_3 = "10075acc"
