@@ -24,6 +24,8 @@ from oarlock.sqlite.statements import Statement, dropped_by, examine, plain_para
 from oarlock.sqlite.written_tables import CACHED_STATEMENTS, WrittenTables
 
 T = TypeVar("T")
+_Source = tuple[str, Any]
+"""The text and the parameters of a statement."""
 
 _ERRORS_OF_STATEMENTS = {
     sqlite3.SQLITE_ERROR,
@@ -49,6 +51,11 @@ ROWID_TOO_HIGH = (
     f"an INTEGER PRIMARY KEY must be below {ROWID_LIMIT}, because SQLite would soon choose keys at random: "
     "use a lower key, or a table WITHOUT ROWID"
 )
+STALE_FULL_TEXT = (
+    "an FTS5 index does not match its content: correct the triggers that maintain it, and run "
+    "INSERT INTO name (name) VALUES ('rebuild') in a command"
+)
+_FULL_TEXT_TABLES = "select name from main.sqlite_schema where sql like 'create virtual %'"
 _LIMITS = {
     sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER: 32766,
     sqlite3.SQLITE_LIMIT_EXPR_DEPTH: 1000,
@@ -193,15 +200,15 @@ class Connection:
 
     def execute(self, sql: str, parameters: Any, *, at_once: bool = False) -> Cursor:
         """Run a statement of the application. Its rows are read on demand, unless `at_once` is true."""
-        statement = examine(sql)
-        cursor = self._start(statement, plain_parameters(parameters))
+        statement, parameters = examine(sql), plain_parameters(parameters)
+        cursor, source = self._start(statement, parameters), (statement.sql, parameters)
         if cursor.description is not None and not statement.has_returning:
             if at_once:
-                return self._result(self._fetch_all(cursor), cursor.description)
+                return self._result(self._fetch_all(cursor, source), cursor.description)
             self._cursors.add(ref(cursor, self._cursors.discard))
-            return self._result(iter(partial(self._fetch, cursor.fetchone), None), cursor.description)
+            return self._result(iter(partial(self._fetch, cursor.fetchone, source), None), cursor.description)
         # An unfinished write would prevent the savepoint of a nested command.
-        rows = self._fetch_all(cursor) if statement.has_returning else ()
+        rows = self._fetch_all(cursor, source) if statement.has_returning else ()
         count = self.run("select changes()")[0][0] if statement.verb == "with" else cursor.rowcount
         return self._result(rows, cursor.description, count, cursor.lastrowid if count else None)
 
@@ -210,9 +217,9 @@ class Connection:
             rows = map(row_class(columns), rows)
         return Cursor(rows, columns, count, rowid)
 
-    def _fetch_all(self, cursor: sqlite3.Cursor) -> list[Any]:
+    def _fetch_all(self, cursor: sqlite3.Cursor, source: _Source) -> list[Any]:
         with closing(cursor):  # After an error, its traceback would keep the statement running.
-            return self._fetch(cursor.fetchall)
+            return self._fetch(cursor.fetchall, source)
 
     def _prepare(self, statement: Statement, parameters: Any) -> None:
         if statement.has_named_parameters and not isinstance(parameters, dict):  # Only Python 3.14 checks it.
@@ -230,7 +237,7 @@ class Connection:
             cursor = self.raw.execute(statement.sql, parameters)
         except (sqlite3.Error, MemoryError) as error:
             self._note_rollback(error, on_conflict=statement.rolls_back)
-            self._examine(error)
+            self._examine(error, (statement.sql, parameters))
             raise
         finally:
             if self._writes:
@@ -261,14 +268,14 @@ class Connection:
         if self.doom:
             raise UsageError(self.doom)
 
-    def _fetch(self, fetch: Callable[[], T]) -> T:
+    def _fetch(self, fetch: Callable[[], T], source: _Source) -> T:
         self.check()
         self._rules.error = None
         try:
             return fetch()
         except (sqlite3.Error, MemoryError) as error:
             self._note_rollback(error)
-            self._examine(error)
+            self._examine(error, source)
             raise
 
     def _note_rollback(self, error: Exception, *, on_conflict: bool = False) -> None:
@@ -280,8 +287,12 @@ class Connection:
                 "ABORT instead of ROLLBACK"
             )
 
-    def _examine(self, error: Exception) -> None:
-        """Raise another exception if an error is a refusal, or is local to this member."""
+    def _examine(self, error: Exception, source: _Source | None = None) -> None:
+        """Raise another exception if an error is a refusal, or is local to this member.
+
+        Args:
+            source: The statement that has failed, unless it is Oarlock's own or comes from the log.
+        """
         cause, self._rules.error = self._rules.error or error, None
         if code_of(error) == sqlite3.SQLITE_INTERRUPT and not self._writes:
             self._is_interrupted = True
@@ -293,14 +304,38 @@ class Connection:
                 "only a command can change the database: mark the method with @oarlock.command, or put "
                 "initial rows into `schema`"
             ) from None
-        if getattr(cause, "sqlite_errorcode", None) == sqlite3.SQLITE_CORRUPT_VTAB:
-            # The application can cause this, so it would stop one member after the other.
-            raise UsageError(
-                "an FTS5 index does not match its content: correct the triggers that maintain it, and run "
-                "INSERT INTO name (name) VALUES ('rebuild') in a command"
-            ) from cause
+        # The application can make an FTS5 index stale, so that would stop one member after the other.
+        code = getattr(cause, "sqlite_errorcode", None)
+        if code == sqlite3.SQLITE_CORRUPT_VTAB:
+            raise UsageError(STALE_FULL_TEXT) from cause
+        if code == sqlite3.SQLITE_CORRUPT and source is not None and self._reads_full_text(*source):
+            self._fail_search(cause)  # FTS5 sorts by rank in an inner statement, which loses the exact code.
         if not isinstance(cause, sqlite3.Error) or code_of(cause) not in _ERRORS_OF_STATEMENTS:
             self._fail(cause)
+
+    def _reads_full_text(self, sql: str, parameters: Any) -> bool:
+        """Whether a statement reads an FTS5 table, also through views and triggers."""
+        tables = {name.lower() for (name,) in self.run(_FULL_TEXT_TABLES)}
+        if not tables or self._rules.runs_everywhere:
+            return False
+        read: set[str] = set()
+
+        def note(action: int, table: str | None, *_: object) -> int:
+            if action == sqlite3.SQLITE_READ and table is not None:
+                read.add(table.lower())
+            return sqlite3.SQLITE_OK
+
+        self.raw.set_authorizer(note)  # This also makes SQLite compile a cached statement again.
+        try:
+            self.raw.execute(f"explain {sql}", parameters).close()
+        except (sqlite3.Error, MemoryError) as error:
+            self._examine(error)
+        finally:
+            self.raw.set_authorizer(self._rules.authorize)
+        return not tables.isdisjoint(read)
+
+    def _fail_search(self, cause: BaseException) -> NoReturn:
+        raise UsageError(STALE_FULL_TEXT) from cause
 
     def _fail(self, cause: BaseException) -> NoReturn:
         self.failure = self.failure or disk_failure(self._path, cause)

@@ -13,7 +13,14 @@ from typing import Any, NoReturn, TypeVar
 
 from oarlock.errors import UsageError
 from oarlock.sqlite.clock_guards import remove_guards, renew_guards
-from oarlock.sqlite.connection import ROWID_LIMIT, ROWID_TOO_HIGH, Connection, Cursor, code_of
+from oarlock.sqlite.connection import (
+    ROWID_LIMIT,
+    ROWID_TOO_HIGH,
+    STALE_FULL_TEXT,
+    Connection,
+    Cursor,
+    code_of,
+)
 from oarlock.sqlite.full_text import FLUSH, TOUCH_SCHEMA, FullText, sets_option
 from oarlock.sqlite.recording import Logged, Outcome, Recording, checksum_of_rows
 from oarlock.sqlite.savepoints import Savepoints
@@ -48,7 +55,8 @@ class Writer(Connection):
 
     Attributes:
         recording: Takes the statements of the running command, on the leader.
-        is_exhausted: Whether that command has run out of stack, memory or disk, or was interrupted.
+        is_exhausted: Whether that command has made the transaction useless for later ones: it has run out of
+            stack, memory or disk, was interrupted, or has searched a stale FTS5 index.
         reverses_rows: Whether logged statements get rows in the opposite order where SQL promises none.
         savepoints: Those of the innermost running command.
     """
@@ -116,7 +124,7 @@ class Writer(Connection):
             else:
                 self.doom = f"{_UNRECORDED}: {self._rules.error or error}"
             self._note_rollback(error, on_conflict=statement.rolls_back)
-            self._examine(error)
+            self._examine(error, (statement.sql, parameters))
             if not self.doom and self._has_high_rowid():  # OR FAIL keeps the earlier rows.
                 self.doom = ROWID_TOO_HIGH
             raise
@@ -132,6 +140,11 @@ class Writer(Connection):
             super()._fail(cause)
         self.is_exhausted, self.doom = True, f"{_UNRECORDED}: {cause}"
         raise cause from None
+
+    def _fail_search(self, cause: BaseException) -> NoReturn:
+        """End the transaction, in which SQLite would report every further write as corruption, too."""
+        self.is_exhausted, self.doom = True, STALE_FULL_TEXT
+        super()._fail_search(cause)
 
     def _has_high_rowid(self) -> bool:
         """Whether SQLite may have chosen a rowid at random, beside a key that the command will yet lower."""
