@@ -32,6 +32,13 @@ def is_under_gunicorn() -> bool:
     return os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn")
 
 
+def gunicorn_master() -> int | None:
+    """Return the process ID of the master, if this is a worker of gunicorn."""
+    # Unlike SIGTERM, every class of worker handles this signal itself.
+    worker = getattr(signal.getsignal(signal.SIGUSR1), "__self__", None) if is_under_gunicorn() else None
+    return getattr(worker, "ppid", None)
+
+
 def _is_worker_stopping() -> bool:
     return not getattr(_server_of("gunicorn"), "alive", True)
 

@@ -24,7 +24,7 @@ from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.host.concurrency.loop_affinity import running_loop
 from oarlock.host.forks import keep_from_children
-from oarlock.host.web_servers import is_worker_recycled
+from oarlock.host.web_servers import gunicorn_master, is_worker_recycled
 from oarlock.library import type_reference
 from oarlock.library.access import CLOSED, NOT_STARTED, ClusterView, MemberAccess
 from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
@@ -39,7 +39,14 @@ from oarlock.library.remote.protocol.caller import GRACE_SECONDS
 from oarlock.library.remote.protocol.conversation import LARGE_BYTES, Conversation, Deadlines
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.shared.loop_channel import LoopChannel
-from oarlock.library.shared.messages import Hello, Start, StatusUpdate, decode_batch, decode_response
+from oarlock.library.shared.messages import (
+    Hello,
+    Start,
+    Starting,
+    StatusUpdate,
+    decode_batch,
+    decode_response,
+)
 from oarlock.library.shared.rendezvous import connect, socket_path
 from oarlock.library.source_code import code_of, source_files
 from oarlock.library.type_reference import Program, TypeReference
@@ -63,6 +70,8 @@ _EXITING_SECONDS = 0.1
 """How long to wait for an exiting member process to stop listening. The wait grows with each attempt."""
 _RELEASE_SECONDS = 600.0
 """How long a worker waits for the member's stop, which may hand over a large state and write a snapshot."""
+QUIET_SECONDS = 5.0
+"""How long a worker waits for its member before it says so, and the least time between two such lines."""
 READS_PER_CONNECTION = 20
 """A loop gets its own connection after so many reads, because some servers start a loop for each request."""
 
@@ -86,10 +95,12 @@ class SharedLink(PooledLink):
         self.updated_at = 0.0
         self._removals = removals
         self._directory = directory
-        self._start = encode(start)
+        self._start = encode(replace(start, master=gunicorn_master()))
         self._greeting = frame(0, start.greeting)
         self._optional_greeting = frame(0, replace(start.greeting, files={}, optional=True))
         self._path = ""
+        self._reason = ""
+        """What the member's process waits for, while it starts."""
         self._loop_channel: LoopChannel | None = None
         self._reader: asyncio.AbstractEventLoop | None = None
         self._relayed_reads = 0
@@ -109,7 +120,7 @@ class SharedLink(PooledLink):
         return self.loop.time() - self.updated_at > _SILENCE_SECONDS
 
     def obstacle(self) -> str:
-        return "the member's process has not started yet"
+        return "the member's process has not started yet" + (self._reason and f": {self._reason}")
 
     def outage(self) -> str:
         status = None if (update := self.update) is None else update.status
@@ -139,7 +150,24 @@ class SharedLink(PooledLink):
 
     async def _use_process(self) -> bool:
         """Connect to the member, starting it if necessary. On disconnect, return whether it was usable."""
-        connection = await connect(self._directory, self._start)
+        reporting = self.loop.create_task(self._report_wait())
+        try:
+            return await self._talk(await connect(self._directory, self._start))
+        finally:
+            reporting.cancel()
+            self._reason = ""
+
+    async def _report_wait(self) -> None:
+        former, reported = self._accepted, ""
+        await asyncio.sleep(QUIET_SECONDS)
+        while self._accepted is former:
+            reason = self._reason or "its process is loading the data, or an earlier one is still stopping"
+            if reason != reported:
+                _log.warning("this process waits for the shared member in %s: %s", self._directory, reason)
+                reported = reason
+            await asyncio.sleep(QUIET_SECONDS)
+
+    async def _talk(self, connection: socket.socket) -> bool:
         with suppress(OSError):  # The member has exited already.
             self._path = socket_path(self._directory)
         channel = Channel(self._greeting, self._on_notice, decode_response)
@@ -187,6 +215,8 @@ class SharedLink(PooledLink):
     def _on_notice(self, channel: Channel, notice: object) -> None:
         if isinstance(notice, Failure):
             channel.abort(notice.exception())
+        elif isinstance(notice, Starting):
+            self._reason = notice.reason
         elif isinstance(notice, StatusUpdate) and notice.level < OLDEST_PEER_LEVEL:
             channel.abort(
                 UsageError(

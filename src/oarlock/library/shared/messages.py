@@ -49,6 +49,7 @@ class Hello(msgspec.Struct, frozen=True):
     """Whether the worker's successor may start before the worker has exited, as in a reload of gunicorn."""
     optional: bool = False
     """Whether this is a worker's further connection. It keeps no member running, and gets no heartbeats."""
+    knows_starting: bool = False  # compat-peer: 0.8, which cannot decode `Starting`
 
     @classmethod
     def of(cls, machine: TypeReference, assembly: Assembly, code: int = 0) -> Hello:
@@ -63,7 +64,8 @@ class Hello(msgspec.Struct, frozen=True):
             secrets=secrets,
             backups=_without_credentials(assembly.backups),
         )
-        return cls(machine, settings, code, imported_files() if assembly.build else {}, is_under_gunicorn())
+        files = imported_files() if assembly.build else {}
+        return cls(machine, settings, code, files, is_under_gunicorn(), knows_starting=True)
 
     def build_with(self, files: dict[bytes, int]) -> tuple[str, int]:
         """Return this worker's build, and a checksum of the files that a member has in another version."""
@@ -94,6 +96,14 @@ class Start(msgspec.Struct, frozen=True):
     program: Program
     secrets: Secrets | None = None
     backups: Backups | None = None
+    master: int | None = None
+    """The process of gunicorn that replaces the worker."""
+
+
+class Starting(msgspec.Struct, frozen=True, tag="starting"):
+    """Tells a worker why the member has not accepted it yet."""
+
+    reason: str
 
 
 class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
@@ -115,7 +125,8 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     """Counts the reports of one process. It is 0 before Oarlock 0.8, which knows no `Hello.optional`."""
 
 
-decode_response: Callable[[bytes], object] = msgpack_decoder(Result | Failure | StatusUpdate).decode  # type: ignore[arg-type]
+_Response = Result | Failure | StatusUpdate | Starting
+decode_response: Callable[[bytes], object] = msgpack_decoder(_Response).decode  # type: ignore[arg-type]
 decode_batch = msgpack_decoder(CommandBatch).decode
 decode_start = msgpack_decoder(Start).decode
 decode_greeting = msgpack_decoder(Hello).decode

@@ -10,6 +10,7 @@ import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, cast
 
@@ -26,6 +27,7 @@ from oarlock.library.remote.messages import frame
 from oarlock.library.shared.messages import Start, decode_start
 from oarlock.library.shared.rendezvous import remove_socket
 from oarlock.library.shared.service import SharedService
+from oarlock.library.shared.waiting_room import WaitingRoom
 from oarlock.library.source_code import imported_files
 from oarlock.machine import MachineAdapter
 from oarlock.wire.framing import FrameReader
@@ -102,6 +104,7 @@ def _build(start: Start) -> MachineAdapter:
 async def _run(
     machine: MachineAdapter | UsageError, start: Start, directory: Path, listener: socket.socket
 ) -> None:
+    room = WaitingRoom(start, listener)
     try:
         if isinstance(machine, UsageError):
             raise machine
@@ -110,12 +113,21 @@ async def _run(
         )
         files = imported_files() if settings.build else {}
         access = LocalAccess(machine, settings)
-        await access.start()
+        starting = asyncio.create_task(access.start())
+        await room.wait_for(starting)
+        if not starting.done():
+            _log.warning("the shared member gives up its start, because its workers have left")
+            starting.cancel()
+            await asyncio.wait([starting])
+            await access.close()
+            return
+        starting.result()
     except OarlockError as error:
-        await _refuse(error, listener)
+        await _refuse(error, listener, room)
         return
     service = SharedService(access, start.greeting, files)
     try:
+        room.hand_over(service.protocol)
         await service.serve(listener)
     finally:
         access.refuse()
@@ -124,17 +136,25 @@ async def _run(
         service.release_worker()
 
 
-async def _refuse(error: OarlockError, listener: socket.socket) -> None:
+async def _refuse(error: OarlockError, listener: socket.socket, room: WaitingRoom) -> None:
     """Report the startup failure to the workers."""
-
-    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        frames = FrameReader()
-        while data := await reader.read(1 << 16):
-            if frames.feed(data):  # the greeting: closing before it is read would reset the connection
-                writer.write(frame(0, Failure.of(error)))
-                break
-        writer.close()
-
-    server = await asyncio.start_unix_server(talk, sock=listener)
+    refusal = partial(_Refusal, frame(0, Failure.of(error)))
+    room.hand_over(refusal)
+    server = await asyncio.get_running_loop().create_unix_server(refusal, sock=listener)
     await asyncio.sleep(_REFUSAL_SECONDS)
     server.close()
+
+
+class _Refusal(asyncio.Protocol):
+    def __init__(self, failure: bytes) -> None:
+        self._failure = failure
+        self._frames = FrameReader()
+        self._transport: asyncio.Transport
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        if self._frames.feed(data):  # the greeting: closing before it is read would reset the connection
+            self._transport.write(self._failure)
+            self._transport.close()

@@ -1,0 +1,142 @@
+"""`WaitingRoom`: holds the workers' connections while a shared member starts.
+
+A start can wait for ever, for example with a wrong key for the backups. So the member has to notice that its
+workers have left, or it would keep that key from the corrected program.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import cast
+
+from oarlock.errors import DECODE_ERRORS, UsageError, WireError
+from oarlock.host.forks import keep_connection_from_children
+from oarlock.library.remote.messages import frame
+from oarlock.library.shared import service
+from oarlock.library.shared.messages import Hello, Start, Starting, decode_greeting
+from oarlock.wire.framing import FrameReader
+
+_POLL_SECONDS = 0.05
+SUCCESSOR_SECONDS = 60.0
+"""How long the member waits for gunicorn to replace workers that it has killed for their slow boot."""
+
+
+class WaitingRoom:
+    """Tells the workers what a starting member waits for, and notices when the last one has left."""
+
+    def __init__(self, start: Start, listener: socket.socket) -> None:
+        self._start = start
+        self._listener = listener
+        self._loop = asyncio.get_running_loop()
+        self._workers: list[_Worker] = []
+        self._needed_at = self._loop.time()
+        self._expects_starter = True
+
+    async def wait_for(self, starting: asyncio.Task[None]) -> None:
+        """Return once the start has ended, or no worker needs it any longer."""
+        logger, warnings = logging.getLogger("oarlock"), _LastWarning()
+        logger.addHandler(warnings)
+        try:
+            while not (await asyncio.wait([starting], timeout=_POLL_SECONDS))[0]:
+                await self._admit()
+                if not (starting.done() or self._is_needed()):
+                    return
+                for worker in self._workers:
+                    worker.tell(warnings.text)
+        finally:
+            logger.removeHandler(warnings)
+
+    def hand_over(self, protocol: Callable[[], asyncio.Protocol]) -> None:
+        """Pass each connection to a new protocol, with the data that has arrived so far."""
+        for worker in self._workers:
+            if not worker.transport.is_closing():
+                worker.transport.set_protocol(successor := protocol())
+                successor.connection_made(worker.transport)
+                successor.data_received(worker.received)
+        self._workers.clear()
+
+    async def _admit(self) -> None:
+        self._listener.setblocking(False)
+        with suppress(OSError):  # Usually, nobody else has connected.
+            while True:
+                connection, _ = self._listener.accept()
+                protocol = partial(_Worker, self._start.greeting)
+                self._workers.append((await self._loop.connect_accepted_socket(protocol, connection))[1])
+                self._expects_starter = False
+
+    def _is_needed(self) -> bool:
+        self._workers = [each for each in self._workers if not each.transport.is_closing()]
+        now = self._loop.time()
+        if not all(each.mismatch for each in self._workers):
+            self._needed_at = now
+            return True
+        if self._workers:  # They start the next process, with their own settings.
+            return False
+        if self._expects_starter:
+            return now < self._needed_at + service.LINGER_SECONDS
+        # A restore or a replay that began again with each of gunicorn's workers might never end.
+        return _is_running(self._start.master) and now < self._needed_at + SUCCESSOR_SECONDS
+
+
+class _Worker(asyncio.Protocol):
+    """The connection of a worker, which sends nothing but its greeting until the member has accepted it.
+
+    Attributes:
+        mismatch: Why the member would refuse this worker, or "".
+    """
+
+    def __init__(self, member: Hello) -> None:
+        self.transport: asyncio.Transport
+        self.received = b""
+        self.mismatch = ""
+        self._member = member
+        self._frames = FrameReader()
+        self._listens = False
+        self._told = ""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        keep_connection_from_children(transport)
+
+    def data_received(self, data: bytes) -> None:
+        self.received += data
+        try:
+            for each in self._frames.feed(data):
+                greeting = decode_greeting(each.payload)
+                self._listens = greeting.knows_starting
+                self._member.check(greeting)
+        except (UsageError, WireError, *DECODE_ERRORS) as error:
+            self.mismatch = str(error)
+
+    def tell(self, warning: str) -> None:
+        reason = self.mismatch or warning
+        if self._listens and reason != self._told and not self.transport.is_closing():
+            self._told = reason
+            self.transport.write(frame(0, Starting(reason)))
+
+
+class _LastWarning(logging.Handler):
+    """Every part of a start logs what it waits for, but to the output of the worker that came first."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self.text = ""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.text = record.getMessage().encode(errors="backslashreplace").decode()
+
+
+def _is_running(process: int | None) -> bool:
+    if process is None:
+        return False
+    try:
+        os.kill(process, 0)
+    except OSError as error:
+        return isinstance(error, PermissionError)  # The master may be root's.
+    return True
