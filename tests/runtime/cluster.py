@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from oarlock.errors import SnapshotUnavailable
+from oarlock.errors import SnapshotUnavailable, StorageError
 from oarlock.machine import Command
 from oarlock.raft import Config, Configuration, Member, Message, Role
 from oarlock.runtime.runtime import Runtime
@@ -97,7 +97,10 @@ class CutTransport(ChannelTransport):
         other = self._network.find(CLUSTER, source)
         if other is None:
             raise ConnectionRefusedError(f"{source} is away")
-        reader = other.open_snapshot(group, index)
+        try:
+            reader = other.open_snapshot(group, index)
+        except StorageError as error:
+            raise SnapshotUnavailable(f"{source} cannot open its snapshot: {error}") from None
         if reader is None:
             raise SnapshotUnavailable(f"{source} has no snapshot {index}")
         try:
@@ -108,6 +111,8 @@ class CutTransport(ChannelTransport):
                 chunk = reader.read(offset, CHUNK)
                 offset += len(chunk)
                 yield chunk
+        except StorageError as error:
+            raise SnapshotUnavailable(f"{source} cannot read its snapshot: {error}") from None
         finally:
             reader.close()
 

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from oarlock.errors import CorruptSnapshot
+from oarlock.errors import StorageError
 from oarlock.machine import InThread
 from oarlock.raft import Index
-from oarlock.runtime.ports import SnapshotReader
+from oarlock.runtime.ports import SnapshotReader, SnapshotStorage
 
 _RESUME_SECONDS = 60.0
 """How long a snapshot is kept for a follower whose transfer was interrupted."""
+_SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+"""These errors say nothing about a file. They would also fail its replacement, which stops the member."""
 
 
 def may_lose_files(storage: object) -> bool:
@@ -30,22 +33,31 @@ class ServedSnapshots:
     A snapshot is also kept for a while after a transfer, because an interrupted follower may resume it.
 
     Args:
-        on_damage: called with the index of a corrupt snapshot and the error, on the thread that reads the
-            snapshot.
+        on_damage: called with the index of a corrupt or unreadable snapshot and the error, on the thread that
+            opens or reads the snapshot.
     """
 
-    def __init__(
-        self, clock: Callable[[], float], on_damage: Callable[[Index, CorruptSnapshot], None]
-    ) -> None:
+    def __init__(self, clock: Callable[[], float], on_damage: Callable[[Index, StorageError], None]) -> None:
         self._clock = clock
-        self.on_damage = on_damage
+        self._on_damage = on_damage
         self._open: Counter[Index] = Counter()
         self._closed_at: dict[Index, float] = {}
 
-    def watch(self, index: Index, reader: SnapshotReader) -> SnapshotReader:
-        """Wrap `reader`, to track when it is closed or finds corruption."""
+    def open(self, storage: SnapshotStorage, index: Index) -> SnapshotReader | None:
+        """Like `storage.open`, but track when the reader is closed or finds damage."""
+        try:
+            reader = storage.open(index)
+        except StorageError as error:
+            self.note_failure(index, error)
+            raise
+        if reader is None:
+            return None
         self._open[index] += 1
         return _WatchedReader(self, index, reader)
+
+    def note_failure(self, index: Index, error: StorageError) -> None:
+        if getattr(error.__cause__, "errno", None) not in _SHORTAGES:
+            self._on_damage(index, error)
 
     def release(self, index: Index) -> None:
         self._open[index] -= 1
@@ -70,8 +82,8 @@ class _WatchedReader:
     def read(self, offset: int, size: int) -> bytes:
         try:
             return self._reader.read(offset, size)
-        except CorruptSnapshot as error:
-            self._served.on_damage(self._index, error)
+        except StorageError as error:
+            self._served.note_failure(self._index, error)
             raise
 
     def close(self) -> None:

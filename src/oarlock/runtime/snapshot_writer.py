@@ -14,8 +14,8 @@ with its present code before this start. Other entries are not sent if a loaded 
 If a snapshot cannot be written, because the disk is full or the user's code raises an exception, the member
 retries later, and the log grows until then. Any other failure of the disk stops the member.
 
-A snapshot whose file is missing or corrupt is replaced at once, because the member could not restart with it,
-and the state that it still has may be the only copy.
+A snapshot whose file is missing, corrupt or unreadable is replaced at once, because the member could not
+restart with it, and the state that it still has may be the only copy.
 
 If there is little space for the log, snapshots are written more often than usual. If the log has nearly
 reached its maximum size, or the disk is full, the member writes a snapshot without waiting for the leader's
@@ -33,7 +33,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from oarlock.errors import (
-    CorruptSnapshot,
     DiskFailure,
     DiskFull,
     InvariantViolated,
@@ -268,7 +267,7 @@ class SnapshotWriter:
 
     @property
     def needs_replacement(self) -> bool:
-        """Whether the newest snapshot is missing or corrupt, and the state includes all that it covered."""
+        """Whether the newest snapshot is missing or damaged, and the state includes all that it covered."""
         snapshots = self.raft.snapshots
         return snapshots.intact is None and 0 < snapshots.damaged <= self.raft.applied_index
 
@@ -288,8 +287,8 @@ class SnapshotWriter:
     def _on_missing(self, index: Index) -> None:
         self._replace_damaged(index, f"the file of the snapshot up to index {index} was deleted or truncated")
 
-    def _on_damage(self, index: Index, error: CorruptSnapshot) -> None:
-        """Handle corruption found while serving a snapshot. Called in a worker thread."""
+    def _on_damage(self, index: Index, error: StorageError) -> None:
+        """Handle damage found while serving a snapshot. May be called in a worker thread."""
         self._loop.call_soon_threadsafe(self._replace_damaged, index, str(error))
 
     def _replace_damaged(self, index: Index, problem: str) -> None:
@@ -519,9 +518,9 @@ class SnapshotWriter:
 
     def open(self, index: Index) -> SnapshotReader | None:
         """Open a snapshot for a follower: see `Transport.serve_snapshots`."""
-        reader = None if self.storage is None else self.storage.open(index)
+        reader = None if self.storage is None else self._served.open(self.storage, index)
         if reader is not None:
-            return self._served.watch(index, reader)
+            return reader
         # The newest one is left to `check_file`, in which the storage also prepares for the replacement.
         newest = self.raft.snapshots.newest
         if self._watching is None or (newest is not None and index < newest.snapshot.index):
