@@ -13,6 +13,7 @@ from datetime import date
 from typing import Any, NoReturn, Self
 
 from oarlock.errors import UsageError
+from oarlock.sqlite.calls import Call, running_call
 from oarlock.sqlite.chance import NEEDS_UPGRADE
 from oarlock.sqlite.connection import Cursor as Result
 from oarlock.sqlite.machine import Database, Parameters
@@ -21,6 +22,7 @@ from oarlock.sqlite.schema import find_tokens
 from oarlock.sqlite.statements import dropped_by, examine
 from oarlock.sqlite.store import Store
 
+DRIVER = "oarlock"
 _NO_RESULT = Result((), None)
 _LEGACY_TRANSACTION_CONTROL = -1
 _CONTROL = re.compile(r"(begin( deferred| immediate| exclusive)?|commit|end|rollback)( transaction)?")
@@ -41,6 +43,8 @@ class Connection:
     def __init__(self, store: Store) -> None:
         self._store, self._database = store, Database(store)
         self._transaction: Savepoint | None = None
+        self._call: Call | None = None
+        """The call that has begun the transaction."""
         self._is_closed = self._has_begun = self.reads_uncommitted = False
         self._ends_with_release = False
         self._isolation_level: str | None = ""
@@ -90,7 +94,8 @@ class Connection:
         if (verb := examine(sql).verb) not in ("begin", "commit", "end", "rollback"):
             return False
         if not _CONTROL.fullmatch(" ".join(each[0].lower() for each in find_tokens(sql))):
-            return False
+            # Closing a session rolls back to its savepoints, which have been undone with their command.
+            return verb == "rollback" and bool(self._transaction and self._call and self._call.is_over)
         if verb == "rollback":
             self.rollback()
         elif verb != "begin":
@@ -116,13 +121,17 @@ class Connection:
                     "changes. Commit those first, or use one session"
                 )
             elif self._has_begun or self._begins_implicitly(is_definition):
-                self._transaction, self._ends_with_release = savepoints.begin(None), False
+                self._begin(savepoints, ends_with_release=False)
             elif statement.verb == "savepoint":
-                self._transaction, self._ends_with_release = savepoints.begin(None), True
+                self._begin(savepoints, ends_with_release=True)
             if statement.verb == "drop":
                 indexes = self._database.execute(_SEEN_BY_ALEMBIC, {"table": dropped_by(sql)[1]})
                 self._store.copy.writer.dropped.update(("index", name) for (name,) in indexes)
         return self._database
+
+    def _begin(self, savepoints: Savepoints, *, ends_with_release: bool) -> None:
+        self._transaction = savepoints.begin(None)
+        self._call, self._ends_with_release = running_call(), ends_with_release
 
     def commit_if_released(self) -> None:
         """In autocommit mode, the outermost savepoint is a transaction, which its RELEASE commits."""
@@ -165,7 +174,10 @@ class Connection:
     def _owner(self) -> Savepoints:
         savepoints = self._savepoints()
         if savepoints is None or self._transaction not in savepoints.open:
-            raise UsageError("this transaction belongs to another command: open a session in each command")
+            raise UsageError(
+                "this transaction belongs to another command: open a connection in each command. If commands "
+                "share a session, commit before one calls another, and roll back if that one fails"
+            )
         return savepoints
 
 

@@ -7,7 +7,7 @@ from weakref import WeakKeyDictionary
 
 from oarlock.errors import UsageError
 from oarlock.machine.versions import declared_by
-from oarlock.sqlalchemy.dbapi import Connection
+from oarlock.sqlalchemy.dbapi import DRIVER, Connection
 from oarlock.sqlite.machine import Database, SqliteMachine, behind
 
 try:
@@ -16,6 +16,8 @@ try:
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
     from oarlock.sqlalchemy.models import ModelCheck
+    from oarlock.sqlalchemy.other_engines import watch_other_engines
+    from oarlock.sqlalchemy.sessions import note_engine, note_statement, watch_sessions
 except ImportError as error:
     raise ImportError('this needs SQLAlchemy 2: run pip install "oarlock[sqlalchemy]"') from error
 
@@ -35,6 +37,8 @@ def engine(machine: SqliteMachine) -> Engine:
                 session.commit()
                 return post.id
 
+    A session that is still open when the call ends is closed, so a global `scoped_session` works, too.
+
     Raises:
         UsageError: The argument is no `SqliteMachine`.
     """
@@ -43,7 +47,11 @@ def engine(machine: SqliteMachine) -> Engine:
             f"engine() needs a SqliteMachine, not a {type(machine).__name__}: call engine(self) in one of "
             "its commands, queries or upgrades"
         )
-    return _engines.get(machine.db) or _engines.setdefault(machine.db, _create(machine))
+    found = _engines.get(machine.db) or _engines.setdefault(machine.db, _create(machine))
+    store, _ = behind(machine.db)
+    if store.is_running_here:
+        note_engine(store.label, found)
+    return found
 
 
 def _create(machine: SqliteMachine) -> Engine:
@@ -54,13 +62,14 @@ def _create(machine: SqliteMachine) -> Engine:
     )
     check = ModelCheck(store, declared_by(type(machine)).version, warnings)
     event.listen(created, "before_cursor_execute", check.before_statement, named=True)
+    event.listen(created, "before_cursor_execute", note_statement, named=True)
     return created
 
 
 class Dialect(SQLiteDialect_pysqlite):
     """SQLite's usual dialect, without the steps that would configure the connection."""
 
-    driver = "oarlock"
+    driver = DRIVER
     supports_statement_cache = True
 
     def connect(self, *arguments: Any, **options: Any) -> Any:
@@ -82,3 +91,5 @@ class Dialect(SQLiteDialect_pysqlite):
 
 
 registry.register("sqlite.oarlock", __name__, "Dialect")
+watch_sessions()
+watch_other_engines()

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Self
 
 from oarlock.machine.executed.entries import Effects
+from oarlock.sqlite.calls import run_call
 from oarlock.sqlite.recording import Recording
 from oarlock.sqlite.working_copy import WorkingCopy
 
@@ -48,7 +49,7 @@ class Draft:
         try:
             writer.run("savepoint command")
             result = writer.interruptibly(
-                lambda: self._copy.run_command(method, ()), self._should_stop, _STEPS
+                lambda: run_call(lambda: self._copy.run_command(method, ())), self._should_stop, _STEPS
             )
             if self._deferred is not None:
                 self._deferred.check()

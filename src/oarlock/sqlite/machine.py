@@ -31,6 +31,7 @@ from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.versions import at_version, current_version, declared_by
 from oarlock.sqlite.backend import SqliteBackend
+from oarlock.sqlite.calls import run_call, run_nested
 from oarlock.sqlite.capture import DatabaseCapture
 from oarlock.sqlite.connection import Cursor
 from oarlock.sqlite.store import Store
@@ -175,10 +176,10 @@ class SqliteMachine(StateMachine, Transactional):
         super().__delattr__(name)
 
     def __check_assignment(self, name: str) -> None:
-        label, copy = f"{type(self).__name__}.{name}", self.__store.existing
+        label = f"{type(self).__name__}.{name}"
         if name in ("db", "schema"):
             raise UsageError(f"{label} cannot be assigned: Oarlock creates `db` from the class's `schema`")
-        if self.__store.pinned_here() or (copy is not None and (copy.is_writing or copy.is_reading)):
+        if self.__store.is_running_here:
             raise UsageError(f"a method cannot change {label}, {_ONLY_STATE}: keep the value in a table")
 
     def __prepare_for_unit_test(self) -> None:
@@ -209,14 +210,14 @@ class SqliteMachine(StateMachine, Transactional):
     def __oarlock_call__(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         call, store = functools.partial(function, self, *args, **kwargs), self.__store
         if self.__oarlock_in_transaction__():
-            return store.copy.transact(call)
+            return run_nested(lambda: store.copy.transact(call))
         if running_extensions() is not None:
             raise nested_database_error(type(self))
         self.__prepare_for_unit_test()
         store.mark_used()
         if kind_of(function) == "upgrade":
             return store.copy.migrate(call)
-        return store.copy.transact(call)
+        return run_call(lambda: store.copy.transact(call))
 
 
 def _check_class(cls: type[SqliteMachine]) -> None:

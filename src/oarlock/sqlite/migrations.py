@@ -6,6 +6,7 @@ import logging
 import sqlite3
 from collections.abc import Callable
 
+from oarlock.sqlite.calls import run_call
 from oarlock.sqlite.connection import Connection
 from oarlock.sqlite.schema import quoted
 from oarlock.sqlite.writer import Writer
@@ -40,7 +41,7 @@ def run_upgrade(writer: Writer, upgrade: Callable[[], object]) -> None:
     counters, attached = _counters(writer), writer.run(_TRIGGERS_AND_INDEXES)
     keys = _keys(writer, only_unique=False)
     writer.dropped.clear()
-    writer.call(upgrade)
+    run_call(lambda: writer.call(upgrade))
     writer.check()
     # A table that replaces another would continue after its highest row, and so reuse deleted keys.
     present = _counters(writer)

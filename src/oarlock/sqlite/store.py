@@ -55,6 +55,12 @@ class Store:
         """Return the connection of the slow query that the calling thread runs, if it runs one."""
         return self.pinned.get(threading.get_ident()) if self.pinned else None
 
+    @property
+    def is_running_here(self) -> bool:
+        """Whether the calling thread is inside a command, an upgrade or a query of this database."""
+        copy = self.existing
+        return bool(self.pinned_here() or (copy is not None and (copy.is_writing or copy.is_reading)))
+
     def check_directory(self, data_dir: Path) -> None:
         """Raise `IncompatibleCode` if a member has applied its log with another schema."""
         path = data_dir / _DIRECTORY / _SCHEMA

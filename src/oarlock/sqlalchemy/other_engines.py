@@ -1,0 +1,53 @@
+"""Warns of a method that commits to a database other than its own, which nothing replicates.
+
+It is not refused, because a command may keep scratch data anywhere.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+
+from sqlalchemy import Connection, Engine, event
+
+from oarlock.machine.declare import kind_of
+from oarlock.sqlalchemy.dbapi import DRIVER
+from oarlock.sqlite.calls import running_call
+from oarlock.sqlite.machine import SqliteMachine, behind
+
+_log = logging.getLogger("oarlock.library")
+
+
+def watch_other_engines() -> None:
+    event.listen(Engine, "commit", _on_commit)
+
+
+def _on_commit(connection: Connection) -> None:
+    if connection.dialect.driver != DRIVER and running_call() is not None:
+        url = connection.engine.url
+        place = url.set(query={}).render_as_string(hide_password=True)  # A query can have a password, too.
+        if (found := _running_method()) is not None:
+            _warn_once(*found, place)
+
+
+def _warn_once(machine: SqliteMachine, name: str, place: str) -> None:
+    store, warnings = behind(machine.db)
+    if (topic := f"engine of {name}") not in warnings:
+        warnings[topic] = text = (
+            f"{store.label}.{name} has committed through another engine ({place}), whose rows are not "
+            "replicated: bind its session to engine(self). With Flask-SQLAlchemy, set "
+            "`db.engines[None] = engine(self)`"
+        )
+        _log.warning("%s", text)
+
+
+def _running_method() -> tuple[SqliteMachine, str] | None:
+    """Find the innermost command, query or upgrade on the stack. That spares all other calls any work."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        code = frame.f_code
+        first = frame.f_locals.get(code.co_varnames[0]) if code.co_argcount else None
+        if issubclass(type(first), SqliteMachine) and kind_of(getattr(type(first), code.co_name, None)):
+            return first, code.co_name
+        frame = frame.f_back
+    return None

@@ -1,0 +1,246 @@
+"""`Sessions`: ends the ORM's sessions with the call that has used them.
+
+A global session outlives its method. Otherwise, the next command would commit the changes of a failed one, or
+compute with the rows of a batch that was never logged. A session can be changed without any statement, so the
+listeners are on the class `Session`. They leave the sessions of other databases alone.
+
+There is no listener for `do_orm_execute`, whose mere presence changes how every session runs its queries.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, cast
+from weakref import WeakKeyDictionary, ref
+
+from sqlalchemy import Connection, Engine, event, inspect
+from sqlalchemy.orm import Session, SessionTransaction
+
+from oarlock.errors import UsageError
+from oarlock.sqlalchemy.dbapi import DRIVER
+from oarlock.sqlite.calls import Call, running_call
+from oarlock.sqlite.statements import examine
+
+_log = logging.getLogger("oarlock.library")
+
+_SESSION = "oarlock.session"
+"""The key under which a connection's `info` has a weak reference to its session."""
+_SHARED = (
+    "another call is using this session, or could not close it: give each thread its own, with "
+    "`scoped_session`, or open one in each method"
+)
+_MIXED = (
+    "a nested command has failed after it changed a session that had uncommitted changes of its caller, and "
+    "the two cannot be told apart: commit before you call it, or roll back after its exception"
+)
+
+
+@dataclass
+class _Use:
+    """What is known about a session since a call first used it."""
+
+    call: Call
+    is_borrowed: bool
+    """Whether it already had objects, which code outside any call has loaded and may still need."""
+    is_ours: bool = False
+    is_contested: bool = False
+    writes: int = 0
+    commits: int = 0
+    spoiled: SessionTransaction | None = None
+    """The transaction that has a part of a failed nested command."""
+
+
+class _Mark(NamedTuple):
+    writes: int = 0
+    commits: int = 0
+    pending: dict[object, object] | None = None
+
+
+class _Binding(NamedTuple):
+    """The engine of a state machine, and the name of its class."""
+
+    label: str
+    engine: Engine
+
+
+_uses: WeakKeyDictionary[Session, _Use] = WeakKeyDictionary()
+_last_served: WeakKeyDictionary[Session, _Binding] = WeakKeyDictionary()
+
+
+@dataclass
+class Sessions:
+    """The sessions of one call. Implements `oarlock.sqlite.calls.Memory`.
+
+    Attributes:
+        binding: That of the running state machine, once the method has asked for its engine.
+    """
+
+    uses: WeakKeyDictionary[Session, _Use] = field(default_factory=WeakKeyDictionary)
+    binding: _Binding | None = None
+
+    def add(self, session: Session, use: _Use) -> None:
+        """Take a session. If it has served another instance of the class, bind it like a new one.
+
+        `configure` does not reach the sessions that a `scoped_session` already has.
+        """
+        self.uses[session] = use
+        _uses[session] = use
+        last, own = _last_served.get(session), self.binding
+        if last and own and last == (own.label, session.bind):
+            session.bind = own.engine
+
+    def _ours(self) -> list[tuple[Session, _Use]]:
+        held = [(session, use) for session, use in self.uses.items() if _uses.get(session) is use]
+        return [(session, use) for session, use in held if _is_ours(session, use)]
+
+    def mark(self) -> dict[Session, _Mark]:
+        return {session: _Mark(use.writes, use.commits, _pending(session)) for session, use in self._ours()}
+
+    def undo(self, mark: object | None) -> None:
+        for session, use in self._ours():
+            before, pending = (
+                cast("dict[Session, _Mark]", mark or {}).get(session, _Mark()),
+                _pending(session),
+            )
+            if not before.pending:
+                if pending or use.writes != before.writes:
+                    _discard_changes(session)
+            elif use.commits != before.commits or (pending and pending != before.pending):
+                use.spoiled = session.get_nested_transaction() or session.get_transaction() or session.begin()
+
+    def end(self) -> None:
+        for session, use in list(self.uses.items()):
+            if _uses.get(session) is not use:
+                continue
+            try:
+                if _is_ours(session, use):
+                    _close(session, use)
+            except Exception:  # The session stays with this call, so its next user is refused.
+                _log.exception("cannot close a session of SQLAlchemy after its method")
+                continue
+            if self.binding and session.bind is self.binding.engine:
+                _last_served[session] = self.binding
+            del _uses[session]
+
+
+def _sessions_of(call: Call) -> Sessions:
+    if call.memory is None:
+        call.keep(Sessions())
+    return cast(Sessions, call.memory)
+
+
+def note_engine(label: str, engine: Engine) -> None:
+    """Remember the engine of the state machine whose method is running."""
+    if (call := running_call()) is not None:
+        _sessions_of(call).binding = _Binding(label, engine)
+
+
+def _close(session: Session, use: _Use) -> None:
+    if use.is_borrowed:
+        session.rollback()
+        session.expire_all()
+    else:  # SQLAlchemy 2.0.22 has added `reset`, and an option that makes `close` final.
+        getattr(session, "reset", session.close)()
+
+
+def _pending(session: Session) -> dict[object, object]:
+    """Return the changes that a session has not flushed, in a form that later ones do not alter."""
+    pending: dict[object, object] = {inspect(each): None for each in session.deleted}
+    for state in map(inspect, (*session.new, *session.dirty)):
+        values = {name: state.dict[name] for name in state.dict.keys() - state.unmodified}
+        pending[state] = {name: _frozen(value) for name, value in values.items()}
+    return pending
+
+
+def _frozen(value: Any) -> object:
+    for kind in (list, set, dict):
+        if isinstance(value, kind):
+            return kind(value)
+    return value
+
+
+def _discard_changes(session: Session) -> None:
+    """Unlike a rollback, this keeps what the caller has flushed, and its transaction."""
+    for each in list(session.new):
+        if each in session:  # It may have left with its parent.
+            session.expunge(each)
+    session.expire_all()
+    session.add_all(list(session.deleted))
+
+
+def _is_ours(session: Session, use: _Use) -> bool:
+    return use.is_ours or _is_our_bind(session.bind)
+
+
+def _is_our_bind(bind: Engine | Connection | None) -> bool:
+    return bind is not None and bind.dialect.driver == DRIVER
+
+
+def _use_of(session: Session) -> _Use | None:
+    """Hand a session to the running call, if there is one. Raises `UsageError` if another call has it."""
+    if (call := running_call()) is None:
+        return None
+    held = _uses.get(session)
+    if held is not None and (held.call is call or call.is_inside(held.call)):
+        return held
+    if held is not None and not held.call.is_over:
+        if _is_ours(session, held):
+            held.is_contested = True  # The refused method may yet roll the session back.
+            raise UsageError(_SHARED)
+        return None
+    use = _Use(call, is_borrowed=len(session.identity_map) > 0 if held is None else held.is_borrowed)
+    use.is_ours = use.is_contested = held is not None and _is_ours(session, held)
+    _sessions_of(call).add(session, use)
+    if use.is_contested:
+        raise UsageError(_SHARED)
+    return use
+
+
+def _on_use(session: Session, *_: Any) -> None:
+    _use_of(session)
+
+
+def _on_attach(session: Session, instance: object) -> None:
+    if (use := _use_of(session)) is not None and not _is_ours(session, use):
+        with suppress(Exception):  # The program may bind the session later.
+            use.is_ours = _is_our_bind(session.get_bind(mapper=inspect(type(instance))))
+
+
+def _on_connect(session: Session, _: SessionTransaction, connection: Connection) -> None:
+    if _is_our_bind(connection):
+        connection.info[_SESSION] = ref(session)
+        if (use := _use_of(session)) is not None:
+            use.is_ours = True
+
+
+def _on_commit(session: Session) -> None:
+    if (use := _use_of(session)) is not None:
+        if use.is_contested:
+            raise UsageError(_SHARED)
+        if use.spoiled is not None and use.spoiled.is_active:
+            raise UsageError(_MIXED)
+
+
+def _on_committed(session: Session) -> None:
+    if (use := _uses.get(session)) is not None:
+        use.commits += 1
+
+
+def note_statement(conn: Connection, statement: str, **_: Any) -> None:
+    """Listens on our engines, because a session's transaction may have begun before the call."""
+    session = conn.info[_SESSION]() if _SESSION in conn.info else None
+    if session is not None and (use := _use_of(session)) is not None:
+        use.is_ours = True
+        use.writes += examine(statement).may_write
+
+
+def watch_sessions() -> None:
+    """Add the listeners, which do next to nothing outside the methods of a state machine."""
+    event.listen(Session, "after_transaction_create", _on_use)
+    event.listen(Session, "before_flush", _on_use)
+    event.listen(Session, "before_attach", _on_attach)
+    event.listen(Session, "after_begin", _on_connect)
+    event.listen(Session, "before_commit", _on_commit)
+    event.listen(Session, "after_commit", _on_committed)

@@ -1,0 +1,97 @@
+"""`Call`: one run of a command, a query or an upgrade, including the encoding of its result.
+
+An ORM keeps rows and changes in memory, where no rollback reaches them. Its adapter hands them to the running
+call, with which they end.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class Memory(Protocol):
+    """What an ORM keeps for one call."""
+
+    def mark(self) -> object:
+        """Describe the present state, before a nested command."""
+
+    def undo(self, mark: object | None) -> None:
+        """Forget what a failed nested command has done since a mark, or since the call began."""
+
+    def end(self) -> None:
+        """Forget everything, without running SQL. After an interruption, this is called again."""
+
+
+class Call:
+    """A method that was called from outside its state machine. The commands that it calls belong to it.
+
+    Attributes:
+        outer: The call that waits for this one in the same thread, such as the run of all pending upgrades.
+    """
+
+    __slots__ = ("is_over", "memory", "outer")
+
+    def __init__(self, outer: Call | None) -> None:
+        self.outer, self.is_over = outer, False
+        self.memory: Memory | None = None
+
+    def keep(self, memory: Memory) -> None:
+        """End some memory with this call."""
+        _thread.unfinished.append((self, memory))
+        self.memory = memory
+
+    def is_inside(self, other: Call) -> bool:
+        return self.outer is not None and (self.outer is other or self.outer.is_inside(other))
+
+
+class _Thread(threading.local):
+    def __init__(self) -> None:
+        self.call: Call | None = None
+        self.unfinished: list[tuple[Call, Memory]] = []
+        """The memories that have yet to end, the innermost last."""
+
+
+_thread = _Thread()
+
+
+def running_call() -> Call | None:
+    """Return the innermost call of the calling thread."""
+    return _thread.call
+
+
+def run_call(method: Callable[[], T]) -> T:
+    """Run a method, and then end what it has left in memory."""
+    thread = _thread
+    if thread.unfinished:  # An asynchronous exception has interrupted the end of an earlier call.
+        _finish(thread.unfinished)
+    call = Call(thread.call)
+    try:
+        thread.call = call
+        return method()
+    finally:
+        thread.call, call.is_over = call.outer, True  # No function is called, so nothing interrupts this.
+        if thread.unfinished:
+            _finish(thread.unfinished)
+
+
+def run_nested(command: Callable[[], T]) -> T:
+    """Run a command for the running one. If it fails, its changes in memory are undone like its rows."""
+    if (call := _thread.call) is None:
+        return command()
+    mark = None if call.memory is None else call.memory.mark()
+    try:
+        return command()
+    except BaseException:
+        if call.memory is not None:
+            call.memory.undo(mark)
+        raise
+
+
+def _finish(unfinished: list[tuple[Call, Memory]]) -> None:
+    while unfinished and unfinished[-1][0].is_over:
+        unfinished[-1][1].end()
+        unfinished.pop()
