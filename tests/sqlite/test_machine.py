@@ -82,7 +82,7 @@ def test_it_cannot_be_a_part() -> None:
         Member(Outer([Bank()])).submit(Outer.pay)
 
 
-@pytest.mark.parametrize("schema", ["create t (a)", "pragma synchronous = on", ["create table t (a)"]])
+@pytest.mark.parametrize("schema", ["create t (a)", "pragma query_only = on", ["create table t (a)"]])
 def test_an_invalid_schema_is_named(schema: Any) -> None:
     with pytest.raises(UsageError, match=r"Wrong\.schema"):
         Member(type("Wrong", (Script,), {"schema": schema})())

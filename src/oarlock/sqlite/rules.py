@@ -44,6 +44,16 @@ _DESCRIBING_PRAGMAS = {
     *("table_info", "table_xinfo", "table_list", "index_list", "index_info", "index_xinfo"),
     *("foreign_key_list", "foreign_key_check"),
 }
+_READABLE_SETTINGS = {"foreign_keys", "journal_mode", "synchronous", "busy_timeout", "cache_size"}
+_TUNING_PRAGMAS = {
+    *("journal_mode", "synchronous", "busy_timeout", "cache_size"),
+    *("temp_store", "mmap_size", "wal_autocheckpoint", "journal_size_limit"),
+}
+"""Programs set these for each connection. They decide how a file is stored, and change no result."""
+_NO_STATISTICS = (
+    "ANALYZE is not allowed, because members with different statistics would write rows in different orders: "
+    "create an index on all columns that a slow statement compares, or choose one with INDEXED BY"
+)
 _ON = {"on", "1", "true", "yes"}
 
 
@@ -87,8 +97,12 @@ class Rules:
         return sqlite3.SQLITE_DENY
 
     def _is_needless(self, pragma: str, value: str | None) -> bool:
-        """Whether a pragma sets foreign keys as Oarlock does anyway: on, except during an upgrade."""
-        return pragma == "foreign_keys" and value is not None and (self.is_migrating or value.lower() in _ON)
+        """Whether a pragma only tunes the file, or sets foreign keys as Oarlock does anyway."""
+        if value is None:
+            return False
+        if pragma == "foreign_keys":  # They are on, except during an upgrade.
+            return self.is_migrating or value.lower() in _ON
+        return pragma in _TUNING_PRAGMAS
 
     def _objection(self, action: int, name: str, detail: str, database: str | None) -> str:
         match action:
@@ -96,6 +110,8 @@ class Rules:
                 return ""
             case sqlite3.SQLITE_PRAGMA if database not in (PRIVATE, LOCKED):
                 return self._objection_to_pragma(name.lower(), detail)
+            case sqlite3.SQLITE_ANALYZE:
+                return _NO_STATISTICS
             case sqlite3.SQLITE_READ if name.lower() == "pragma_data_version":
                 return "data_version differs between members: count the changes in a table"
             case sqlite3.SQLITE_CREATE_VTABLE if database == "main":
@@ -107,7 +123,7 @@ class Rules:
     def _objection_to_pragma(self, name: str, value: str) -> str:
         if name in ("quick_check", "data_version"):
             return ""  # ALTER TABLE and FTS5 run these.
-        if name not in _DESCRIBING_PRAGMAS and (name, value) != ("foreign_keys", ""):
+        if name not in _DESCRIBING_PRAGMAS and (value or name not in _READABLE_SETTINGS):
             return (
                 f"the pragma {name} is not allowed, because Oarlock configures the database itself: use only "
                 "user_version, and the pragmas that describe tables, such as table_info"

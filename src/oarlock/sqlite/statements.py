@@ -19,6 +19,7 @@ _NEVER_WRITE = {
 """The first words of the statements that change no rows by themselves, or are refused."""
 _ALWAYS_BOUND = frozenset({bytes, float, type(None)})
 _NAMED_PARAMETER = re.compile(r"[:@]|(?<![\w$])\$")
+_SETS_JOURNAL_MODE = re.compile(r"pragma (main \. )?journal_mode (= \S+|\( \S+ \))")
 _TEXT_WITH_BOOLEAN_DEFAULT = re.compile(
     r"alter .* add (?:column )?+\S+ \w*(?:text|char|clob).* default [( ]*(?:true|false)\b"
 )
@@ -30,7 +31,9 @@ class Statement:
     """What the words of a statement say about it."""
 
     sql: str
-    """The text to run. It has OR ABORT for OR ROLLBACK, which would also undo the batch's other commands."""
+    """The text to run. It has OR ABORT for OR ROLLBACK, which would also undo the batch's other commands.
+
+    A pragma that sets the journal mode only reads it, because programs check the row that it returns."""
     rolls_back: bool
     """Whether it had OR ROLLBACK."""
     changes_schema: bool
@@ -55,6 +58,8 @@ def examine(sql: str) -> Statement:
             start, end = tokens[place + 2].span()
             sql, rolls_back = f"{sql[:start]}abort{sql[end:]}", True
             break
+    if _SETS_JOURNAL_MODE.fullmatch(" ".join(words)):
+        sql = "pragma main.journal_mode"
     if _TEXT_WITH_BOOLEAN_DEFAULT.match(" ".join(words)):
         raise UsageError("a new text column cannot default to TRUE or FALSE: make it an integer column")
     has_names = any(_NAMED_PARAMETER.match(sql, each.start()) for each in tokens)
