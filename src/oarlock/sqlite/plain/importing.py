@@ -25,6 +25,7 @@ from oarlock.machine.versions import encode_switch
 from oarlock.sqlite.backend import SqliteBackend
 from oarlock.sqlite.connection import connect
 from oarlock.sqlite.machine import SqliteMachine
+from oarlock.sqlite.plain.behavior import warn_of_changes
 from oarlock.sqlite.plain.fitting import find_version, outline_of
 from oarlock.sqlite.plain.source import check_rows, copy_database, private_copy
 from oarlock.sqlite.plain.stamp import read_stamp
@@ -54,6 +55,8 @@ def imported(path: Path, machine: object, parent: Path) -> Iterator[tuple[str, I
                 _take_version_of(path, source, adapter)
                 check_rows(path, source)
                 digest = copy_database(source, rows)
+                stamp = read_stamp(source, backend.store.schema)
+                warn_of_changes(path, source, is_export=stamp is not None and stamp.is_intact)
             with rows.open("rb") as file:
                 backend.store.replace(backend.store.load(iter(lambda: file.read(1 << 20), b"")))
             rows.unlink()
