@@ -40,13 +40,17 @@ _RETRY_SECONDS_MAX = 3600.0
 
 
 class Space:
-    """The disk space of one working copy. Call its methods between transactions."""
+    """The disk space of one working copy. Call its methods between transactions.
+
+    Attributes:
+        has_failed: Whether an attempt to give space back has ever failed, which may have been due to damage.
+    """
 
     def __init__(self, path: Path, writer: Connection) -> None:
         self._path, self._wal, self._writer = path, Path(f"{path}-wal"), writer
         self._page_bytes = self._read("page_size")
         self._can_shrink = bool(self._read("auto_vacuum"))
-        self._is_scarce = False
+        self._is_scarce = self.has_failed = False
         self._retry_at = self._look_at = 0.0
         self._pause = _RETRY_SECONDS
         self._look_at_changes = 0
@@ -118,6 +122,7 @@ class Space:
         try:
             yield
         except (OSError, sqlite3.Error, DiskFailure) as error:
+            self.has_failed = True
             self._retry_at = monotonic() + self._pause
             self._pause = min(2 * self._pause, _RETRY_SECONDS_MAX)
             _log.warning(

@@ -42,6 +42,7 @@ T = TypeVar("T")
 
 PREFIX = "oarlock-sqlite-"
 """How the name of each directory with a disposable database begins."""
+DATABASE = "state.db"
 _CHECKPOINT_PAGES = 8000
 """A checkpoint copies each changed page only once, so rare checkpoints do less work."""
 _QUERY_STEPS = 2000
@@ -55,18 +56,29 @@ class WorkingCopy:
         parent: Where to create that directory; None for the system's temporary directory.
         fill: Writes the database into the empty file.
         has_member: Whether a member will close it. Otherwise, it is also deleted when the process exits.
+        existing: A database in the same file system, which is moved into the place of the empty file.
 
     Attributes:
         writing: The lock that the user of `writer` holds.
         holds: The connections of captures, which keep an old state.
         slow_queries: The queries in threads, which do the same.
         failure: The local error after which the rows cannot be trusted.
+        is_written: Is set by whatever may commit a change of the rows.
+        has_wrong_rows: Whether other members have contradicted the rows.
 
     Raises:
         OSError, sqlite3.Error, DiskFailure: The database cannot be created.
     """
 
-    def __init__(self, parent: Path | None, fill: Callable[[Path], None], *, has_member: bool) -> None:
+    def __init__(
+        self,
+        parent: Path | None,
+        fill: Callable[[Path], None],
+        *,
+        has_member: bool,
+        existing: Path | None = None,
+    ) -> None:
+        self.is_written = self._is_in_doubt = self.has_wrong_rows = False
         self.holds: set[object] = set()
         self.slow_queries: set[Pin] = set()
         self._has_checkpoints: bool | None = None
@@ -77,12 +89,16 @@ class WorkingCopy:
         self._epilogues = Epilogues([])
         self._deferred_keys: DeferredKeys | None = None
         with ExitStack() as opened:
-            self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), "state.db")
+            self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), DATABASE)
             self.directory = self.path.parent
-            opened.callback(shutil.rmtree, self.directory, ignore_errors=True)
+            self._deletion = opened.enter_context(ExitStack())
+            self._deletion.callback(shutil.rmtree, self.directory, ignore_errors=True)
             self._opened_later = opened.enter_context(ExitStack())
             self.write_back = opened.enter_context(WriteBack())
-            self.path.touch()
+            if existing is None:
+                self.path.touch()
+            else:
+                existing.rename(self.path)
             self.write_back.watch(self.path)
             fill(self.path)
             self.writer = writer = Writer(self.path)
@@ -109,6 +125,14 @@ class WorkingCopy:
         return self.writer.failure
 
     @property
+    def is_in_doubt(self) -> bool:
+        """Whether anything has hinted at damage, so that the file must not outlast this process."""
+        return self._is_in_doubt or self.has_wrong_rows or self.space.has_failed
+
+    def doubt(self) -> None:
+        self._is_in_doubt = True
+
+    @property
     def is_writing(self) -> bool:
         """Whether the calling thread is inside a transaction."""
         return self._writing_thread == threading.get_ident()
@@ -126,7 +150,9 @@ class WorkingCopy:
     def reverse_unordered_rows(self) -> None:
         self.writer.reverses_rows = True
 
-    def close(self) -> None:
+    def close(self, *, deletes: bool = True) -> None:
+        if not deletes:
+            self._deletion.pop_all()
         self._stop_slow_queries()
         if self._writing_thread is not None:
             self.writer.failure = DiskFailure(f"{self.path}: the database was closed during a migration")
@@ -209,6 +235,7 @@ class WorkingCopy:
         reader.close_cursors()
         failure, reader.failure = reader.failure, None
         if failure is not None:
+            self.doubt()
             # A query that only lacks the room for a sort must not stop each member on which it is retried.
             if code_of(failure.__cause__ or failure) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_IOERR):
                 self.writer.failure = failure
@@ -233,7 +260,7 @@ class WorkingCopy:
         """Call a command. An exception undoes it, and no other command."""
         if self.is_writing:
             return self._in_savepoint("nested", lambda: self.writer.call(method, arguments), ())
-        writer = self.writer
+        writer, self.is_written = self.writer, True
         with self.writing:
             if writer.may_have_new_schema or not (self._is_batch and writer.raw.in_transaction):
                 self.prepare_for_transaction(allows_checkpoints=not self.is_held)
@@ -368,6 +395,7 @@ class WorkingCopy:
 
     def migrate(self, upgrade: Callable[[], object]) -> None:
         """Run an upgrade in a transaction, at whose end the foreign keys are checked. Blocks."""
+        self.is_written = True
         with self.writing:
             self.prepare_for_transaction(allows_checkpoints=False)
             self.set_migrating(True)

@@ -39,6 +39,12 @@ class WriteBack:
     def watch(self, path: Path) -> None:
         self._files.append(FileIO(path, "r+"))
 
+    def read(self, offset: int, size: int) -> bytes:
+        """Read from the file that was watched first, without a descriptor that would have to be closed."""
+        with self._syncing:
+            self._files[0].seek(offset)
+            return self._files[0].read(size)
+
     def check(self) -> None:
         """Raise `OSError` if any write has been lost so far. Blocks."""
         with self._syncing:

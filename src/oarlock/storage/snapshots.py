@@ -20,8 +20,9 @@ import errno
 import logging
 import re
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
+from itertools import takewhile
 from pathlib import Path
 
 from oarlock.errors import CorruptSnapshot, DataDirError, DiskFull, StorageError, WireError, invariant
@@ -99,10 +100,13 @@ class DiskSnapshots:
         index = self.newest_index()
         return self._check(index).snapshot if index else None
 
-    def load(self) -> StoredSnapshot | None:
+    def load(self, can_wait: Callable[[StoredSnapshot], bool] = lambda _: False) -> StoredSnapshot | None:
         """Check and return the newest snapshot: see `oarlock.runtime.ports.SnapshotStorage.load`.
 
         All other files are deleted, except for the latest interrupted transfer of a newer snapshot.
+
+        Args:
+            can_wait: returns whether the caller will `check` the data of this snapshot later.
         """
         invariant(not self._loaded, "load() is called once, before anything else")
         self._loaded = True
@@ -113,7 +117,7 @@ class DiskSnapshots:
             self._files.sync_dir(self._directory)
             names = self._files.list_dir(self._directory)
             newest = _newest(names)
-            stored = self._check(newest) if newest else None
+            stored = self._check(newest, can_wait) if newest else None
             self._remove_obsolete(names, newest)
             self._want_archived(newest)  # This process may run other code than the previous one.
             return stored
@@ -125,7 +129,9 @@ class DiskSnapshots:
     def _unusable(self, error: OSError) -> DataDirError:
         return DataDirError(f"{self._directory}: cannot use the snapshots: {error.strerror or error}")
 
-    def _check(self, index: Index) -> StoredSnapshot:
+    def _check(
+        self, index: Index, can_wait: Callable[[StoredSnapshot], bool] = lambda _: False
+    ) -> StoredSnapshot:
         path = self._path(index)
         file = self._files.open(path)
         try:
@@ -135,12 +141,19 @@ class DiskSnapshots:
                     path, f"this is snapshot {footer.stored.snapshot.index} under the wrong name"
                 )
             reader = BlockReader(file, path, footer.stored.size, footer.block_bytes)
-            if checksum_of(reader.pieces()) != footer.stored.checksum:
+            if not can_wait(footer.stored) and checksum_of(reader.pieces()) != footer.stored.checksum:
                 raise CorruptSnapshot(path, "the data has a wrong checksum")
         finally:
             file.close()
         self._stored[index] = footer.stored, footer.block_bytes
         return footer.stored
+
+    def check(self, stored: StoredSnapshot, is_wanted: Callable[[], bool]) -> None:
+        """Read the data of a snapshot for as long as that is wanted. Blocks. Raises like `chunks`."""
+        index = stored.snapshot.index
+        checksum = checksum_of(takewhile(lambda _: is_wanted(), self.chunks(index)))
+        if checksum != stored.checksum and is_wanted():
+            raise CorruptSnapshot(self._path(index), "the data has a wrong checksum")
 
     def _remove_obsolete(self, names: list[str], newest: Index) -> None:
         """Delete older snapshots and leftovers."""
