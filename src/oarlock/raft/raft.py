@@ -167,6 +167,9 @@ class Raft:
         prepare for transfers turns this off, and calls `transfer.preferred_leader` itself."""
         self.unfit_to_lead: Collection[NodeId] = ()
         """The members that could not serve commands as the leader. Their priorities do not count."""
+        self.apply_lag: dict[NodeId, int] = {}
+        """The followers that are known to have a backlog to apply, with its number of entries. The driver
+        may set this. They are the last choice for a transfer, and their priorities do not count."""
         self.holds_back: Callable[[Sequence[bytes], NodeId], bool] | None = None
         """Gets the commands that a leader is about to append, and their sender. If it returns True, the
         driver has taken them, and calls `append_held` in this term or never. It may raise `Busy`."""

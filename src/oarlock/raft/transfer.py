@@ -190,10 +190,15 @@ def reject_held(raft: Raft) -> None:
 
 
 def best_target(raft: Raft, gone: Collection[NodeId] = ()) -> NodeId:
-    """Return the responsive voter with the longest log, breaking ties by priority, or `NOBODY`."""
+    """Return the responsive voter that could serve soonest, breaking ties by priority, or `NOBODY`."""
     candidates = [
-        # The lowest ID wins if all else is equal.
-        (peer not in raft.unfit_to_lead, progress.match_index, _priority(raft, peer), -peer)
+        (
+            peer not in raft.unfit_to_lead,
+            -raft.apply_lag.get(peer, 0),
+            progress.match_index,
+            _priority(raft, peer),
+            -peer,  # The lowest ID wins if all else is equal.
+        )
         for peer, progress in leading_of(raft).progress.items()
         if peer in raft.configuration.voters and peer not in gone and responsive(raft, progress)
     ]
@@ -213,6 +218,7 @@ def preferred_leader(raft: Raft) -> NodeId:
         if peer in raft.configuration.voters
         and _priority(raft, peer) > own
         and peer not in raft.unfit_to_lead
+        and peer not in raft.apply_lag
         and responsive(raft, progress)
         and progress.state is ProgressState.REPLICATE
         and progress.match_index >= raft.commit_index  # as a leader, a slow disk would delay all writes

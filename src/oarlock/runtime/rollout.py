@@ -26,6 +26,7 @@ from oarlock.machine.versions import encode_switch
 from oarlock.raft import Index, NodeId, Term
 from oarlock.raft.quorum import agreed
 from oarlock.raft.transfer import best_target
+from oarlock.runtime.apply_lag import ApplyLag
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.peer_table import REPEAT_SECONDS, TICK_SECONDS, PeerTable
 from oarlock.runtime.startup import Step
@@ -62,6 +63,9 @@ class VersionReport(msgspec.Struct, frozen=True, tag="version", omit_defaults=Tr
     """Whether the cluster logs statements, and the sender could run the commands as its leader."""
     failed_upgrade: str = ""
     """Why the pending upgrade has failed while the sender was the leader."""
+    applied: Index | None = None  # compat-peer: 0.8
+    """The sender's applied index, for `ApplyLag`. It is 0 unless the receiver leads and the sender is sound,
+    and None from a member that stands by, or whose release does not report it."""
 
 
 class Rollout:
@@ -89,6 +93,7 @@ class Rollout:
         self._has_build = has_build
         self._clock = asyncio.get_running_loop().time
         self._reports = table.add_column(VersionReport, self._on_announcement)
+        self._lag = ApplyLag(runtime.raft)
         self._logged: tuple[Term, bytes] = (0, b"")
         """The term and the command of the last switch that this member proposed."""
         runtime.startup.require(Step.VERSIONS, self._is_settled)
@@ -96,10 +101,12 @@ class Rollout:
     async def run(self) -> None:
         """Announce and switch. Runs until cancelled."""
         runtime = self._runtime
-        self._reports.describe = lambda peer: self._own()
+        self._reports.describe = self._report_to
         self._reports.announce()
         while True:
             self._note_executors()
+            applied = {each: said.applied for each, said in self._reports.current.items()}
+            self._lag.update(applied, self._clock())
             if runtime.leader_id == runtime.node_id:
                 with suppress(RequestError):
                     await self._lead()
@@ -186,7 +193,8 @@ class Rollout:
         if isinstance(runtime.halted, IncompatibleCode):
             able = [each for each, said in self._reports.current.items() if not said.halted]
             if able := [each for each in sorted(able) if runtime.configuration.is_voter(each)]:
-                await runtime.transfer_leadership(able[0])
+                lag = runtime.raft.apply_lag
+                await runtime.transfer_leadership(min(able, key=lambda each: lag.get(each, 0)))
             return
         if sequencer is not None and sequencer.executor.is_founding:
             return
@@ -242,6 +250,14 @@ class Rollout:
             return report
         failure = sequencer.executor.failed_upgrade[:_FAILURE_LENGTH_MAX]
         return msgspec.structs.replace(report, can_execute=sequencer.can_execute, failed_upgrade=failure)
+
+    def _report_to(self, peer: NodeId) -> VersionReport:
+        runtime = self._runtime
+        if runtime.stands_by:  # It has no backlog to apply, and `can_execute` says whether it could lead.
+            return self._own()
+        # A report is sent whenever it changes, so the other followers are spared the index.
+        is_wanted = peer == runtime.leader_id and runtime.halted is None
+        return msgspec.structs.replace(self._own(), applied=runtime.raft.applied_index if is_wanted else 0)
 
     def _on_announcement(self, sender: NodeId, report: VersionReport) -> None:
         self._reports.store(sender, report)

@@ -48,7 +48,7 @@ async def pass_leadership_on(runtime: Runtime) -> None:
 
 
 def _ready_voters(runtime: Runtime) -> list[NodeId]:
-    """Return the other voters that are receiving this leader's entries, sorted by ID."""
+    """Return the other voters that keep up with this leader's entries, sorted by ID."""
     raft = runtime.raft
     if raft.role is not Role.LEADER:
         return []
@@ -58,6 +58,7 @@ def _ready_voters(runtime: Runtime) -> list[NodeId]:
         if peer != raft.id
         and peer in raft.configuration.voters
         and peer not in raft.unfit_to_lead
+        and peer not in raft.apply_lag
         and progress.state is ProgressState.REPLICATE
         and responsive(raft, progress)
     )
