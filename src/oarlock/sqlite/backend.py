@@ -34,6 +34,7 @@ from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Ste
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable
 from oarlock.machine.versions import SWITCH, NewerVersion, at_version, declared_by
+from oarlock.sqlite.calls import run_call
 from oarlock.sqlite.capture import DatabaseCapture
 from oarlock.sqlite.connection import disk_failure
 from oarlock.sqlite.pin import DatabasePin
@@ -115,7 +116,7 @@ class SqliteBackend(Backend):
     def read(self, query: Callable[[], T]) -> T:
         if self.store.is_provisional:
             raise Busy("the cluster has not logged its initial rows yet: retry later")
-        return query() if self.store.pinned_here() else self.store.copy.read(query)
+        return run_call(query if self.store.pinned_here() else partial(self.store.copy.read, query))
 
     def interruptibly(self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
         return self.store.copy.interruptibly(query, is_late)
@@ -200,7 +201,7 @@ class SqliteBackend(Backend):
 
     def transact(self, method: Callable[..., T], *arguments: Any) -> T:
         self.store.copy.writer.allow_chance(False)
-        return self.store.copy.transact(method, arguments)
+        return run_call(partial(self.store.copy.transact, method, arguments))
 
     def check_storage(self) -> None:
         if (failure := self.store.copy.failure) is not None:
