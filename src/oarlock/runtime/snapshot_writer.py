@@ -119,6 +119,9 @@ class SnapshotWriter:
         """Whether `_writing` waits for a `DeferredCapture`, and can be cancelled."""
         self._permitted = asyncio.Event()
         self._pruning: asyncio.Task[None] | None = None
+        self._checking: asyncio.Task[None] | None = None
+        self.is_hurried = False
+        """Whether the member stops, so that nothing else needs the CPU and the disk."""
         self._closed = False
         self._same_code: range | None = getattr(self.machine, "same_code", None)
         self._capacity = math.inf
@@ -284,6 +287,26 @@ class SnapshotWriter:
         if stored is self.raft.snapshots.intact:  # Otherwise, it was replaced meanwhile.
             self._on_missing(stored.snapshot.index)
 
+    def check_data(self, stored: StoredSnapshot) -> None:
+        """Begin to read a snapshot that the start has not read, and replace it if it is damaged."""
+
+        async def check(storage: Any) -> None:
+            try:
+                await self.host.in_thread(
+                    storage.check, stored, lambda: self.newest is stored and not self._closed
+                )
+            except StorageError as error:
+                self._replace_damaged(stored.snapshot.index, str(error))
+            except Exception as error:
+                self.host.fail(error)
+
+        self._checking = self._loop.create_task(check(self.storage))
+
+    async def data_checked(self) -> None:
+        """Wait for the end of `check_data`."""
+        if self._checking is not None:
+            await asyncio.wait([self._checking])
+
     def _on_missing(self, index: Index) -> None:
         self._replace_damaged(index, f"the file of the snapshot up to index {index} was deleted or truncated")
 
@@ -406,7 +429,7 @@ class SnapshotWriter:
         for chunk in capture.chunks():
             if self._closed:
                 raise OarlockError("the member stops")
-            with nullcontext() if urgent else throttled(self._clock):
+            with nullcontext() if urgent or self.is_hurried else throttled(self._clock):
                 yield chunk
 
     def _written(self, stored: StoredSnapshot, entries: int, size: int) -> None:
@@ -537,5 +560,5 @@ class SnapshotWriter:
             self._writing.cancel()
         if self._watching is not None:
             self._watching.cancel()
-        if tasks := [task for task in (self._writing, self._pruning, self._watching) if task is not None]:
+        if tasks := [*filter(None, (self._writing, self._pruning, self._watching, self._checking))]:
             await asyncio.wait(tasks)

@@ -118,6 +118,7 @@ class Connection:
 
     Attributes:
         failure: The local error after which every statement fails.
+        has_seen_corruption: Whether SQLite has reported any, even if that has only failed a call.
         doom: Why the running command fails whatever it catches, as after INSERT OR ROLLBACK; or "".
         may_have_new_schema: Is set by each CREATE, ALTER and DROP.
         dropped: The kinds and names of what an upgrade has dropped explicitly, in lower case.
@@ -127,6 +128,7 @@ class Connection:
     def __init__(self, path: Path, *, writes: bool) -> None:
         self._path, self._writes = path, writes
         self.failure: DiskFailure | None = None
+        self.has_seen_corruption = False
         self.doom = ""
         self.may_have_new_schema = True
         self.dropped: set[tuple[str, str]] = set()
@@ -294,6 +296,7 @@ class Connection:
             source: The statement that has failed, unless it is Oarlock's own or comes from the log.
         """
         cause, self._rules.error = self._rules.error or error, None
+        self.has_seen_corruption |= code_of(error) == sqlite3.SQLITE_CORRUPT
         if code_of(error) == sqlite3.SQLITE_INTERRUPT and not self._writes:
             self._is_interrupted = True
             raise _Interrupt from None

@@ -1,8 +1,8 @@
 """`Store`: creates and replaces the working copy of one `SqliteMachine`.
 
-A member keeps it in `sqlite/` of its data directory. Only the file `schema.sql` there outlasts a restart: it
-says with which schema the log was applied, even if there is no snapshot yet. Without a data directory, the
-working copy is temporary. It is created on first use, so a client's instance has none.
+A member keeps it in `sqlite/` of its data directory. The file `schema.sql` there says with which schema the
+log was applied, even if there is no snapshot yet. Without a data directory, the working copy is temporary. It
+is created on first use, so a client's instance has none.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from oarlock.sqlite.rebuild import rebuild
 from oarlock.sqlite.schema import check_unedited, statements_in
 from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
 
-_DIRECTORY, _SCHEMA = "sqlite", "schema.sql"
+DIRECTORY, _SCHEMA = "sqlite", "schema.sql"
 _OLDEST_SQLITE = (3, 37)
 """The first release with `pragma table_list`."""
 
@@ -63,22 +63,26 @@ class Store:
 
     def check_directory(self, data_dir: Path) -> None:
         """Raise `IncompatibleCode` if a member has applied its log with another schema."""
-        path = data_dir / _DIRECTORY / _SCHEMA
+        path = data_dir / DIRECTORY / _SCHEMA
         try:
             if path.exists():
                 check_unedited(self.label, self.schema, path.read_bytes().decode(errors="replace"))
         except OSError as error:
             raise disk_failure(path, error) from error
 
-    def open(self, data_dir: Path | None, *, is_new: bool) -> None:
-        """Begin with the initial state, in a data directory that the caller has locked."""
+    def open(self, data_dir: Path | None, *, is_new: bool, spares: Path | None = None) -> None:
+        """Begin with the initial state, in a data directory that the caller has locked.
+
+        Args:
+            spares: The directory of the one earlier working copy that is not deleted.
+        """
         self._has_member = True
         self.replace(None)
         if data_dir is not None:
-            self.directory = directory = data_dir / _DIRECTORY
+            self.directory = directory = data_dir / DIRECTORY
             try:
                 directory.mkdir(exist_ok=True)
-                for abandoned in directory.glob(f"{PREFIX}*"):
+                for abandoned in {*directory.glob(f"{PREFIX}*")} - {spares}:
                     shutil.rmtree(abandoned, ignore_errors=True)
                 if is_new:
                     (directory / _SCHEMA).unlink(missing_ok=True)
@@ -108,13 +112,17 @@ class Store:
 
         return self._create(fill)
 
+    def adopt(self, database: Path) -> WorkingCopy:
+        """Make a file in `directory` a working copy, in any thread."""
+        return self._create(lambda path: None, database)
+
     def rebuilt(self, source: WorkingCopy) -> WorkingCopy:  # compat-data: 0.7
         """Return an equal working copy that can shrink, or else `source` itself. Blocks."""
         with source.space.attempt():
             return self._create(partial(rebuild, source))
         return source
 
-    def _create(self, fill: Callable[[Path], None]) -> WorkingCopy:
+    def _create(self, fill: Callable[[Path], None], existing: Path | None = None) -> WorkingCopy:
         if self._is_closed:
             raise Stopped(f"the database of this {self.label} was closed with its replica")
         if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
@@ -122,7 +130,7 @@ class Store:
                 f"{self.label} needs SQLite 3.37 or later, but this Python has {sqlite3.sqlite_version}"
             )
         try:
-            copy = WorkingCopy(self.directory, fill, has_member=self._has_member)
+            copy = WorkingCopy(self.directory, fill, has_member=self._has_member, existing=existing)
         except (OSError, sqlite3.Error) as error:
             raise disk_failure(self.directory or Path("TMPDIR"), error) from error
         if self.reverses_rows:
@@ -149,6 +157,12 @@ class Store:
         if self.existing is not None and self.existing is not copy:
             self.existing.close()
         self.existing, self.is_provisional = copy, False
+
+    def give_up(self) -> WorkingCopy:
+        """Close this store, and return its working copy, which the caller has to close."""
+        copy = self.copy
+        self._is_closed, self.existing = True, None
+        return copy
 
     def close(self) -> None:
         self._is_closed = True

@@ -23,6 +23,7 @@ from oarlock.sqlite.connection import (
 )
 from oarlock.sqlite.full_text import FLUSH, TOUCH_SCHEMA, FullText, sets_option
 from oarlock.sqlite.recording import Logged, Outcome, Recording, checksum_of_rows
+from oarlock.sqlite.returned_rows import may_have_checksum
 from oarlock.sqlite.savepoints import Savepoints
 from oarlock.sqlite.schema import quoted, tables_of
 from oarlock.sqlite.statements import Statement, examine, plain_parameters
@@ -192,7 +193,7 @@ class Writer(Connection):
         self.chance.begin(None, iter(logged.drawn), statement.evaluates_definitions)
         self._rules.error = None
         try:
-            outcome = self._perform(statement, logged.parameters)[-1]
+            rows, _, _, outcome = self._perform(statement, logged.parameters)
         except (sqlite3.Error, MemoryError) as error:
             try:
                 self._examine(error)
@@ -201,6 +202,8 @@ class Writer(Connection):
             is_same = _outcome_of(error) == logged.outcome and self.raw.in_transaction
             return "" if is_same else f"it fails: {error}"
         if outcome == logged.outcome:
+            return ""
+        if outcome[:2] == logged.outcome[:2] and may_have_checksum(rows, logged.outcome[2]):
             return ""
         if logged.outcome[0] < 0:
             return "it succeeds"
