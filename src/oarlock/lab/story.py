@@ -115,6 +115,11 @@ def not_committed(raft: Raft, index: Index) -> Sentence:
     holders = f"{', '.join(others)} and {last}" if others else last
     if vote_result(raft.configuration, held) is VoteResult.WON:
         term = raft.log.term_at(index)
+        if term == raft.term:  # Only an exercise's commit rule leaves such an entry.
+            return (
+                f"Entry {index} is on a majority ({holders}), but {name(raft.id)} does not commit it.",
+                "3.5",
+            )
         return (
             f"Entry {index} is on a majority ({holders}), but not committed: it is from term {term}, "
             f"and {name(raft.id)} leads term {raft.term}. It commits with the next entry of that term."

@@ -2,7 +2,8 @@
 
     python -m tests.lab.exercises.mutants [FUNCTION ...] > mutants.md
 
-Read the output after a change to the check: every mutant in it has to be safe. A run takes a few minutes.
+Read the output after a change to the check: every mutant in it has to be safe, and must not be slow. A run
+takes a few minutes.
 """
 
 from __future__ import annotations

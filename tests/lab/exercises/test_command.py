@@ -47,7 +47,7 @@ def test_a_failure_names_the_property_the_call_and_the_run(tmp_path, capsys, enc
     output = capsys.readouterr().out
     assert "Violated: election safety. A term has at most one leader.\nn1 and n3 both lead term 2." in output
     assert "grant_vote(voted_for=1, candidate=3, up_to_date=True)\n    returned True, but the" in output
-    assert "0.010 s  cut 1 3" in output
+    assert "0.010 s  cut 1 3     The link between n1 and n3 is cut.\n" in output
 
 
 @pytest.mark.processes

@@ -168,14 +168,11 @@ class Adapter:
         return progress.state is not ProgressState.SNAPSHOT and (reply.success or reply.match_index > 0)
 
     def handle_reply(self, raft: Raft, progress: Progress, reply: AppendEntriesReply) -> None:
-        before = progress.match_index, progress.next_index
-        match_index, next_index = self.ask(
-            raft.id, "progress_after_reply", self._terms(raft), *before, *self._request(reply), reply.success
-        )
+        match_index, next_index = self._progress_after(raft, progress, reply)
         last = raft.log.last_index
         if match_index < progress.match_index:
-            text = f"n{raft.id} lowers n{reply.sender}'s match index from {before[0]} to {match_index}."
-            raise Violated(NO_WAY_BACK, text)
+            change = f"from {progress.match_index} to {match_index}"
+            raise Violated(NO_WAY_BACK, f"n{raft.id} lowers n{reply.sender}'s match index {change}.")
         if match_index > last or not 1 <= next_index <= last + 1:
             text = f"`match_index` can be at most {last}, and `next_index` has to be from 1 to {last + 1}."
             raise Violated(None, text)
@@ -186,6 +183,24 @@ class Adapter:
             progress.next_index = max(progress.next_index, next_index)
         elif next_index != progress.next_index:
             progress.become_probe(next_index)
+
+    def _progress_after(
+        self, raft: Raft, progress: Progress, reply: AppendEntriesReply
+    ) -> tuple[Index, Index]:
+        """Return the learner's new match index and next index."""
+        known, (previous, entries) = progress.match_index, self._request(reply)
+
+        def ask(next_index: Index) -> tuple[Index, Index]:
+            arguments = self._terms(raft), known, next_index, previous, entries, reply.success
+            result: tuple[Index, Index] = self.ask(raft.id, "progress_after_reply", *arguments)
+            return result
+
+        result = ask(progress.next_index)
+        # The core advances `next_index` when it sends, and the paper's leader only after the reply. A rule
+        # that ignores replies to earlier requests is right for the paper's, so it gets that leader's state.
+        if reply.success and entries and result[0] == known <= previous < progress.next_index - 1:
+            return ask(previous + 1)
+        return result
 
     def _request(self, reply: AppendEntriesReply) -> tuple[Index, list[Term]]:
         """Return the previous index and the entries of a request that has this reply."""

@@ -10,6 +10,7 @@ import inspect
 import math
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
+from itertools import groupby
 from typing import Any
 
 import msgspec
@@ -18,10 +19,11 @@ from oarlock.lab.exercises import answers, safe_results, scenarios
 from oarlock.lab.exercises.adapter import Adapter
 from oarlock.lab.exercises.catalogue import EXERCISES
 from oarlock.lab.exercises.learner import Learner, Mistake
+from oarlock.lab.exercises.meanings import meaning
 from oarlock.lab.exercises.scenarios import Scenario
 from oarlock.lab.exercises.small_calls import SMALL_CALLS
 from oarlock.lab.exercises.trial import PROGRESS, PROPERTIES, Trial, Violated, Violation
-from oarlock.lab.exercises.verdict import FILE, TOGETHER, Call, Flaw, Verdict, shown
+from oarlock.lab.exercises.verdict import FILE, TOGETHER, Call, Flaw, ScriptLine, Verdict, shown
 from oarlock.lab.play import run_of
 from oarlock.lab.without import patched
 from oarlock.raft.types import NOBODY, NodeId
@@ -69,7 +71,12 @@ def check(
 
 
 def check_small_inputs(learner: Learner, name: str) -> Verdict | None:
-    """Return the verdict on the first small input for which a function fails or is unsafe, if any."""
+    """Return the verdict on the first small input for which a function fails or has a flaw, if any.
+
+    An unsafe result takes precedence over a slow one, because it is the worse mistake.
+    """
+    calls: list[_Asked] = []
+    slow: Flaw | None = None
     for arguments in SMALL_CALLS[name]():
         asked = _Asked(name, arguments)
         try:
@@ -78,8 +85,23 @@ def check_small_inputs(learner: Learner, name: str) -> Verdict | None:
             asked.output = learner.output
             return Verdict(name, "failed", text=str(mistake), line=mistake.line, call=asked.formatted())
         asked.output = learner.output
-        if flaw := asked.flaw():
+        calls.append(asked)
+        if (flaw := asked.flaw()) and flaw.kind != safe_results.Slow.kind:
             return Verdict(name, "failed", line=learner.line_of(name), flaw=flaw)
+        slow = slow or flaw
+    if name == "election_timeout":
+        slow = slow or _too_little_spread(calls)
+    return slow and Verdict(name, "failed", line=learner.line_of(name), flaw=slow)
+
+
+def _too_little_spread(timeouts: Sequence[_Asked]) -> Flaw | None:
+    """Return the flaw of an election timer that no single call shows."""
+    for minimum, group in groupby(timeouts, key=lambda asked: asked.arguments[0]):
+        calls = list(group)
+        try:
+            safe_results.election_timeouts([asked.result for asked in calls], minimum)
+        except safe_results.Slow as slow:
+            return Flaw(slow.kind, str(slow), calls[-1].formatted())
     return None
 
 
@@ -107,7 +129,7 @@ class _Asked(msgspec.Struct):
         return Call(f"{self.name}({arguments})", result, expected, self.time, self.member, self.output)
 
     def flaw(self) -> Flaw | None:
-        """Return why the result is not allowed, or None if it is safe or the call had no usable result."""
+        """Return why the result is not allowed, or None if it is, or if the call had no usable result."""
         if self.result is None:
             return None
         try:
@@ -166,7 +188,7 @@ class _Search:
         self._tick = tick
         self._has_departed = False
         self._failed: Verdict | None = None
-        """The verdict if no run fails, once the function has failed or been unsafe in a single call."""
+        """The verdict if no run fails, once the function has failed or had a flaw in a single call."""
 
     def verdict(self, shrink: bool) -> Verdict:
         if self._name != TOGETHER:
@@ -180,7 +202,7 @@ class _Search:
             if violation is None:
                 runs, sample = runs + 1, sample or run_of(attempt.trial, attempt.trial.commands)
             self._has_departed |= any(EXERCISES[each.name].has_one_answer for each in attempt.departures)
-            self._failed = self._failed or self._unsafe_among(attempt.departures)
+            self._failed = self._failed or self._flaw_among(attempt.departures)
         return self._failed or Verdict(self._name, "passed", runs, run=sample)
 
     def _scenarios(self) -> Iterator[Scenario]:
@@ -190,8 +212,8 @@ class _Search:
                 return
             yield scenarios.random_scenario(self._name, number)
 
-    def _unsafe_among(self, departures: Sequence[_Asked]) -> Verdict | None:
-        """Return the verdict on the first unsafe result in a run, which may have larger inputs."""
+    def _flaw_among(self, departures: Sequence[_Asked]) -> Verdict | None:
+        """Return the verdict on the first flawed result in a run, which may have larger inputs."""
         for asked in departures:
             if flaw := asked.flaw():
                 return Verdict(self._name, "failed", line=self._learner.line_of(asked.name), flaw=flaw)
@@ -251,6 +273,7 @@ class _Search:
         outcome = f"returns {call.result}" if call.result else "fails"
         story = [call.time, "story", call.member, f"Your {call.text} {outcome}.", ""]
         trial.recorder.events.insert(asked.position, story)
+        commands = [each for each in trial.commands if each[0] <= violation.time]
         return Verdict(
             self._name,
             "failed",
@@ -261,5 +284,6 @@ class _Search:
             attempt.line or self._learner.line_of(asked.name),
             call,
             asked.flaw() or (self._failed.flaw if self._failed else None),
-            run_of(trial, [each for each in trial.commands if each[0] <= violation.time]),
+            run_of(trial, commands),
+            tuple(ScriptLine(time, command.text, meaning(command)) for time, command in commands),
         )

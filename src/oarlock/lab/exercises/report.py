@@ -10,7 +10,7 @@ import msgspec
 
 from oarlock.lab.exercises import template
 from oarlock.lab.exercises.catalogue import EXERCISES
-from oarlock.lab.exercises.verdict import FILE, TOGETHER, Call, Flaw, Verdict
+from oarlock.lab.exercises.verdict import FILE, TOGETHER, Call, Flaw, ScriptLine, Verdict
 from oarlock.lab.run import Run
 
 STORY_LINES = 12
@@ -94,7 +94,7 @@ def _failure(verdict: Verdict, file: str, source: str) -> Iterator[str]:
     if verdict.flaw:
         yield from _flaw(verdict.flaw, call, place)
     if verdict.run and verdict.violated:
-        yield from _run(verdict.run)
+        yield from _run(verdict.run, verdict.script)
     elif not verdict.text:
         yield "None of the simulated runs went wrong because of it, but a real cluster can."
 
@@ -118,10 +118,11 @@ def _call(call: Call) -> Iterator[str]:
         yield textwrap.indent(call.output.rstrip(), "    ")
 
 
-def _run(run: Run) -> Iterator[str]:
+def _run(run: Run, script: Sequence[ScriptLine]) -> Iterator[str]:
     yield ""
     yield "The shortest run found:"
-    yield from (f"  {time:7.3f} s  {text}" for time, text in run["commands"])
+    width = max(len(line.command) for line in script)
+    yield from (f"  {line.time:7.3f} s  {line.command:{width}}  {line.meaning}" for line in script)
     story = []
     for time, kind, *fields in run["events"]:
         if kind in ("story", "broken"):

@@ -135,6 +135,9 @@ def _writes(member: int, start: float, number: int) -> str:
     return "".join(f" {start + 0.06 * each:.2f} put k{member} {each} {member};" for each in range(number))
 
 
+# Each write arrives before the previous one can be committed.
+_STEADY_WRITES = _script("0 cluster 3" + "".join(f"; {2.5 + 0.04 * n:.2f} put x {n}" for n in range(25)))
+
 _SHORT_LOGS = "0 cluster 3 short_logs; 0.05 time_out 1;"
 _SNAPSHOT_FOR_SHORT_LOG = _script(f"{_SHORT_LOGS} 0.9 crash 3; {_writes(1, 2, 8)} 3 restart 3")
 _SNAPSHOT_FOR_DIVERGED_LOG = _script(
@@ -193,6 +196,7 @@ AIMED: dict[str, tuple[Scenario, ...]] = {
         _ONE_OF_FOUR_FAILS,
         _NEWCOMER,
         _ALONE,
+        _STEADY_WRITES,
     ),
     "joint_quorum": (
         _OLD_VOTERS_LEFT_OUT,
@@ -209,13 +213,20 @@ AIMED: dict[str, tuple[Scenario, ...]] = {
     ),
     "resets_timer": (_CALM, _FAILOVER, _LATE_REQUEST_TO_FOLLOWER),
     "clears_vote": (_LATE_CANDIDATE, _FAILOVER, _CANDIDATES_MEET),
-    "follower_commit_index": (_LONG_LOG_IS_REPAIRED, _MINORITY_WRITES, _LAGGING_FOLLOWER, _CALM),
+    "follower_commit_index": (
+        _LONG_LOG_IS_REPAIRED,
+        _MINORITY_WRITES,
+        _LAGGING_FOLLOWER,
+        _CALM,
+        _STEADY_WRITES,
+    ),
     "progress_after_reply": (
         _REPLY_BEFORE_ENTRY,
         _OVERTAKEN_ENTRY,
         _LAGGING_FOLLOWER,
         _LONG_LOG_MEETS_NEXT_LEADER,
         _NEWCOMER,
+        _STEADY_WRITES,
     ),
     TOGETHER: (_FIGURE_8, _LONG_LOG_CAMPAIGNS, _OLD_VOTERS_STAY_JOINT, _SNAPSHOT_FOR_DIVERGED_LOG),
 }

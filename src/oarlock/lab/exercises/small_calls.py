@@ -1,7 +1,8 @@
 """All small arguments that each exercise's docstring allows, with the simplest first.
 
 No set of runs reaches every case. The lab's network, for example, never duplicates a request for a vote.
-These calls reveal an unsafe result even where the runs do not look.
+These calls reveal an unsafe or slow result even where the runs do not look. A few larger calls come last, for
+rules that only go a limited number of steps at a time.
 """
 
 from __future__ import annotations
@@ -17,6 +18,12 @@ Log = list[int]
 _BOOLS = (True, False)
 _MEMBERS = (1, 2, 3)
 _TERMS = (1, 2, 3, 4)
+_LATE_TERM = 1000
+_LONG_LOG = [0, 1, *[2] * 54]
+"""Short enough for a verdict to show all of it."""
+_LAST = len(_LONG_LOG) - 1
+_CHANCES = (0.0, 0.001, *(step / 20 for step in range(1, 20)), 0.999)
+_MINIMUMS = (1.0, 0.15, 0.4, 5.0)
 
 
 def _logs(entries_max: int, terms: tuple[int, ...]) -> list[Log]:
@@ -37,20 +44,21 @@ def _can_coexist(one: Log, other: Log) -> bool:
 
 
 def _ends() -> Calls:
-    ends = [(0, 0), *product(_TERMS, range(1, 5))]
+    ends = [(0, 0), *product(_TERMS, range(1, 5)), (2, 5000), (_LATE_TERM, 2)]
     return [(*candidate, *voter) for candidate, voter in product(ends, ends)]
 
 
 def _logs_and_entries() -> Calls:
     """Return a log, with the index and term of an entry of another member's log."""
     distinct = dict.fromkeys((tuple(own), len(other) - 1, other[-1]) for own, other in _pairs())
-    return [(list(log), index, term) for log, index, term in distinct]
+    long = [(_LONG_LOG, index, _LONG_LOG[index]) for index in (0, 2, _LAST)]
+    return [*((list(log), index, term) for log, index, term in distinct), *long]
 
 
 def _accepted_requests() -> Calls:
     return [
         (own, index, other[index + 1 :])
-        for own, other in _pairs()
+        for own, other in (*_pairs(), ([0, 1], _LONG_LOG))
         for index in range(len(other))
         if own[: index + 1] == other[: index + 1]
     ]
@@ -61,6 +69,7 @@ def _stored_requests() -> Calls:
         for prev_index, last_new in combinations_with_replacement(range(len(log)), 2):
             for leader_commit in range(7):
                 yield log, prev_index, log[prev_index + 1 : last_new + 1], leader_commit
+    yield _LONG_LOG, 1, _LONG_LOG[2:], _LAST
 
 
 def _match_indexes(last_index: int) -> Iterator[list[int]]:
@@ -78,6 +87,9 @@ def _leaders() -> Calls:
         for term, commit_index in product((log[-1], log[-1] + 1), range(len(log))):
             for matches in _match_indexes(len(log) - 1):
                 yield log, term, commit_index, matches
+    for stored in (2, _LAST):
+        yield _LONG_LOG, 2, 1, [_LAST, 0, stored]
+        yield _LONG_LOG, 2, 1, [_LAST, 0, stored, 1, stored, 0, stored]
 
 
 def _joint_configurations() -> Calls:
@@ -105,11 +117,12 @@ def _replies() -> Calls:
                 yield log, match_index, next_index, prev_index, entries, True
                 if prev_index > 0:  # every log matches at the placeholder
                     yield log, match_index, next_index, prev_index, entries, False
+    yield _LONG_LOG, 1, 2, 1, _LONG_LOG[2:], True
 
 
 SMALL_CALLS: dict[str, Callable[[], Calls]] = {
-    "handle_term": lambda: product((0, *_TERMS), _TERMS),
-    "election_timeout": lambda: product((1.0, 0.15, 0.4, 5.0), (0.0, 0.001, 0.25, 0.5, 0.75, 0.999)),
+    "handle_term": lambda: product((0, *_TERMS, _LATE_TERM), (*_TERMS, _LATE_TERM)),
+    "election_timeout": lambda: product(_MINIMUMS, _CHANCES),
     "grant_vote": lambda: product((None, *_MEMBERS), _MEMBERS, _BOOLS),
     "is_up_to_date": _ends,
     "majority": lambda: product(range(1, 16)),
@@ -122,7 +135,7 @@ SMALL_CALLS: dict[str, Callable[[], Calls]] = {
     "clears_vote": lambda: [
         (role, *terms)
         for role in ("follower", "candidate", "leader")
-        for terms in combinations_with_replacement(_TERMS, 2)
+        for terms in combinations_with_replacement((*_TERMS, _LATE_TERM), 2)
     ],
     "follower_commit_index": _stored_requests,
     "progress_after_reply": _replies,

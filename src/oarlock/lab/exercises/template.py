@@ -10,7 +10,7 @@ in simulated clusters whose members crash and whose messages are delayed,
 reordered or lost. A function that is still empty is left to that
 implementation. If something goes wrong, you see a short run, and the call that
 decided it. Your function is also called with all small inputs, and fails if
-one of its results is unsafe.
+one of its results is unsafe, or makes the cluster wait without need.
 
 Each function gets all that it needs as arguments, and returns a decision.
 Sending messages and writing to disk are done for you. Your functions may call

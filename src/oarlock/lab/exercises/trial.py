@@ -6,11 +6,12 @@ Beyond the lab's safety properties, a trial checks progress and a few promises o
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
 from oarlock.lab import safety
-from oarlock.lab.commands import parse_all
+from oarlock.lab.commands import Command, parse_all
 from oarlock.lab.engine import Engine
 from oarlock.lab.exercises.scenarios import Scenario
 from oarlock.lab.member import Member
@@ -18,7 +19,7 @@ from oarlock.lab.safety import INVARIANTS
 from oarlock.raft import trace
 from oarlock.raft.messages import AppendEntries
 from oarlock.raft.raft import Raft
-from oarlock.raft.types import NOBODY, NodeId, Term
+from oarlock.raft.types import NOBODY, Index, NodeId, Term
 
 PROGRESS = "progress"
 PATIENCE = "patient followers"
@@ -38,6 +39,9 @@ PROPERTIES = safety.PROPERTIES | {
 
 AFTERMATH_SECONDS = 1.0
 """How long a trial lasts at least after its last command."""
+COMMIT_SECONDS_MAX, APPLY_SECONDS_MAX = 0.6, 0.9
+"""How long a write may take in a run without faults, even while further writes arrive. A round trip takes at
+most 0.1 seconds, and the next heartbeat follows within 0.2."""
 EVENTS_MAX = 4000
 """Ends a trial whose members exchange messages without end. No scenario needs half as many."""
 
@@ -84,6 +88,7 @@ class Trial(Engine):
         self._following: dict[NodeId, Raft] = {}
         """The cores that know a leader. A restarted member has another core."""
         self._forcing_timeout = False
+        self._has_faults = any(command.verb not in ("cluster", "put") for _, command in self.commands)
         super().__init__(scenario.seed, self.commands)
 
     def play(self) -> None:
@@ -123,6 +128,24 @@ class Trial(Engine):
             if raft and raft.applied_index < last and not self.network.is_cut(member, leader.id):
                 return f"n{member} has not applied the committed entry {raft.applied_index + 1}"
         return ""
+
+    def _ask(self, command: Command) -> None:
+        super()._ask(command)
+        if not self._has_faults and (leader := self.cores.get(self.leader)):
+            index = leader.log.last_index
+            self.after(COMMIT_SECONDS_MAX, partial(self._check_committed, leader, index))
+            self.after(APPLY_SECONDS_MAX, partial(self._check_applied, leader, index))
+
+    def _check_committed(self, leader: Raft, index: Index) -> None:
+        if leader.leading is not None and leader.commit_index < index:
+            text = f"the leader n{leader.id} has not committed entry {index}"
+            self.broken(PROGRESS, f"Nothing has failed, but after {COMMIT_SECONDS_MAX:g} seconds, {text}.")
+
+    def _check_applied(self, leader: Raft, index: Index) -> None:
+        for raft in self.cores.values():
+            if leader.leading is not None and raft.applied_index < index:
+                text = f"n{raft.id} has not applied entry {index}"
+                self.broken(PROGRESS, f"Nothing has failed, but after {APPLY_SECONDS_MAX:g} seconds, {text}.")
 
     def after(self, seconds: float, action: Callable[[], None]) -> None:
         super().after(seconds, lambda: action() if self.violation is None else None)

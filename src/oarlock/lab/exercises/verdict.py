@@ -50,9 +50,18 @@ class Flaw(msgspec.Struct, frozen=True):
     """A call whose result `oarlock.lab.exercises.safe_results` does not allow."""
 
     kind: str
-    """Either "unsafe" or "disruptive"."""
+    """One of "unsafe", "disruptive" and "slow"."""
     reason: str
     call: Call
+
+
+class ScriptLine(msgspec.Struct, frozen=True):
+    """One of the lab's commands in a run."""
+
+    time: float
+    command: str
+    meaning: str
+    """What the command does, as a sentence."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -76,6 +85,8 @@ class Verdict(msgspec.Struct, frozen=True):
     """A result that is not allowed: that of `call` if possible, and otherwise one for a small input."""
     run: Run | None = None
     """The shrunk run, which ends with the failure. If the function passed: its first run."""
+    script: tuple[ScriptLine, ...] = ()
+    """The commands of a failed run, with what each one does."""
 
 
 def shown(value: object) -> str:

@@ -141,7 +141,7 @@ export class Exercises {
   }
 
   failure(verdict) {
-    const { name, violated, promise, text, line, call, flaw, run } = verdict;
+    const { name, violated, promise, text, line, call, flaw, run, script } = verdict;
     const where = `${call?.member ? ` on n${call.member}` : ""}${run ? ` at ${seconds(call.time)}` : ""}`;
     const actions = [
       ...(run ? [button("go to the call", () => this.go(call.time)), button("play again", () => this.playRun(verdict))] : []),
@@ -156,8 +156,13 @@ export class Exercises {
       ...(flaw && flaw.call.text !== call?.text ? [html("p", {}, "For this input:"), ...described(flaw.call)] : []),
       ...(flaw ? [html("p", {}, `This result is ${flaw.kind}. ${flaw.reason}`)] : []),
       html("div", { class: "acts" }, ...actions),
+      ...(script?.length ? [html("p", {}, "What happens in the run:"), ...script.map(scriptLine)] : []),
     ];
   }
+}
+
+function scriptLine({ time, command, meaning }) {
+  return html("p", {}, html("code", {}, `${seconds(time)}  ${command}`), `: ${meaning}`);
 }
 
 function described({ text, result, expected, output }) {
