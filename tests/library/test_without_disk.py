@@ -106,6 +106,6 @@ async def test_a_member_that_waits_for_the_first_start_says_for_whom(
 ) -> None:
     fleet.initial = initial
     async with fleet.make("a") as first:
-        with pytest.raises(oarlock.RequestTimeout, match=f"the first start needs {needed} initial members"):
+        with pytest.raises(oarlock.RequestTimeout, match=f"a new cluster needs {needed} initial members"):
             await first.wait_for_leader(0.1)
         assert all(f"{name} at {fleet.url(name)}" in first.status().waiting for name in initial[1:])

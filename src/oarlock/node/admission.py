@@ -531,10 +531,11 @@ class Admission(HandshakePolicy):
         member = self._configuration().member(member_id)
         return f"{member_id:x}" if member is None else member.label
 
-    def _describe_wait(self, *, is_overdue: bool) -> str:
+    def obstacle(self) -> str:
+        """Return the gist of `waiting_for`, without the advice for unusual cases, or ""."""
         statuses = self._transport.peer_status()
         missing = []
-        for member_id in sorted(self._missing):
+        for member_id in sorted(self._missing, key=self._name_of):
             name = self._name_of(member_id)
             status = statuses.get(member_id)
             why = "" if status is None else status.last_error
@@ -542,11 +543,15 @@ class Admission(HandshakePolicy):
         if not missing:
             return ""
         needed = _needed(len(self._configuration().voters), self._plan)
-        waiting = (
-            "this member has no data yet, and participates once the other initial members confirm that it "
-            f"never had any: the first start needs {needed} initial members. It waits for "
-            f"{', '.join(missing)}"
+        return (
+            f"this member has no data yet, and a new cluster needs {needed} initial members. "
+            f"It waits for {listed(missing)}"
         )
+
+    def _describe_wait(self, *, is_overdue: bool) -> str:
+        if not (waiting := self.obstacle()):
+            return ""
+        statuses = self._transport.peer_status()
         secrets_differ = [each in statuses and statuses[each].secrets_differ for each in self._missing]
         if all(secrets_differ):
             return waiting  # None of the advice below helps while the secrets differ.

@@ -52,7 +52,7 @@ async def retry_join(
 
     Args:
         ask: sends the request to each known member once: see `ask_to_join`.
-        on_wait: called with the reason after each failed attempt that is retried indefinitely.
+        on_wait: called with the reason after each attempt that reached nobody, or is retried indefinitely.
         forever: whether to retry indefinitely even if the members reject the request or are unreachable.
 
     Raises:
@@ -78,6 +78,8 @@ async def retry_join(
                 is_running = isinstance(error, SecretsDiffer)
                 advice = "" if is_running else ". Give the peer URL of a member that is running"
                 raise UsageError(f"{error}{advice}") from error
+            elif not refused:
+                on_wait(str(error))
         await asyncio.sleep(_PAUSE_SECONDS)
 
 

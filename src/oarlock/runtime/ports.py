@@ -197,6 +197,9 @@ class AdmissionCheck(Protocol):
         On data loss, raise `DataLost` or call `fail`.
         """
 
+    def obstacle(self) -> str:
+        """Return for which members this one waits before its first start, or ""."""
+
     def committed(self) -> None:
         """Called when the first entry of a new term, a configuration or a snapshot is committed."""
 
