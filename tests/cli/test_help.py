@@ -60,6 +60,12 @@ def test_the_library_comes_first_with_its_main_commands(oarlock: Oarlock) -> Non
     assert {"replica serve", "replica init", "replica status"} <= set(map(name_in, lines))
 
 
+def test_the_help_begins_with_your_own_program_and_the_lab(oarlock: Oarlock) -> None:
+    out = oarlock("--help")[1]
+    assert out.index("your own program") < out.index("`oarlock lab`") < out.index("replica serve")
+    assert out.index("\n  lab  ") < out.index("\n  serve  ")
+
+
 @pytest.mark.parametrize(("group", "first"), [("replica", "serve"), ("member", "list")])
 def test_a_large_group_is_ordered_by_task(oarlock: Oarlock, group: str, first: str) -> None:
     found = sections(oarlock(group, "--help")[1])

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import re
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from oarlock.server.processes import HOST, PortReservation
+from oarlock import cli
+from oarlock.server.processes import PortReservation
 from tests.polling import PATIENCE, insist
 from tests.setups.replica import in_setup
 from tests.setups.setup import Setup
@@ -41,11 +44,11 @@ class Terminals:
     def __init__(self, directory: Path, ports: PortReservation, setup: Setup) -> None:
         self.setup = setup
         self.directory = directory
-        self.addresses = {f"127.0.0.1:{port}": f"{HOST}:{ports.take()}" for port in range(7001, 7005)}
+        self.ports = {str(port): str(ports.take()) for port in (*range(7001, 7005), *range(7201, 7205))}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
     def with_free_ports(self, text: str) -> str:
-        return re.sub(r"127\.0\.0\.1:700\d", lambda address: self.addresses[address[0]], text)
+        return re.sub(r"\b7[02]0\d\b", lambda port: self.ports[port[0]], text)
 
     def save(self, file: str, program: str) -> None:
         program = SUBMIT_ONCE + program.replace("replica.submit(", "submit_once(replica, ")
@@ -133,10 +136,12 @@ def test_the_counter_in_the_readme_says_that_the_others_are_missing_and_goes_on(
 
 @pytest.mark.setups
 @pytest.mark.not_with("shared")  # A shared leader would outlive the process that the reader kills.
-def test_the_votes_survive_the_leader_and_reach_a_fourth_member(terminals: Terminals) -> None:
+def test_the_votes_survive_the_leader_and_reach_a_fourth_member(
+    terminals: Terminals, capsys: pytest.CaptureFixture[str]
+) -> None:
     [program] = blocks(TUTORIAL, "python")
-    create_secret, start_three, start_fourth = blocks(TUTORIAL, "sh")
-    first, after_kill, after_restart, on_fourth = blocks(TUTORIAL, "text")
+    create_secret, start_three, doctor, start_fourth = blocks(TUTORIAL, "sh")
+    first, after_kill, finding, after_restart, on_fourth = blocks(TUTORIAL, "text")
     commands = dict(zip("abc", start_three.splitlines(), strict=True))
 
     def leader_once_shown(name: str, shown: str) -> str:
@@ -162,7 +167,58 @@ def test_the_votes_survive_the_leader_and_reach_a_fourth_member(terminals: Termi
     terminals.type(survivor, "tea")
     assert leader_once_shown(survivor, after_kill) != leader
 
+    def names_the_member_that_is_down() -> None:
+        assert cli.run(terminals.with_free_ports(doctor).split()[1:]) == 1
+        shown = finding.replace("member c", f"member {leader}").replace("7203", f"720{'_abc'.index(leader)}")
+        without_id = partial(re.sub, r" \([0-9a-f]+\)", "")
+        assert without_id(terminals.with_free_ports(shown)) in without_id(capsys.readouterr().out)
+
+    insist(names_the_member_that_is_down)
+
     terminals.start(commands[leader])
     leader_once_shown(leader, after_restart)
     terminals.start(start_fourth)
     leader_once_shown("d", on_fourth)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "way_out"),
+    [
+        ("", "usage: python votes.py"),
+        ("d", "usage: python votes.py"),
+        ("a b", "usage: python votes.py"),
+        ("a", "openssl rand"),
+        ("d 127.0.0.1:7004", "as in http://host:port"),
+    ],
+)
+def test_a_mistake_at_the_start_of_the_tutorial_gets_one_line(
+    tmp_path: Path, arguments: str, way_out: str
+) -> None:
+    (tmp_path / "votes.py").write_text(blocks(TUTORIAL, "python")[0])
+    if way_out != "openssl rand":
+        subprocess.run(blocks(TUTORIAL, "sh")[0], shell=True, cwd=tmp_path, check=True)
+    command = [sys.executable, "votes.py", *arguments.split()]
+    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE)
+    [line] = ended.stderr.splitlines()
+    assert (ended.returncode, way_out in line) == (1, True), line
+
+
+@pytest.mark.parametrize(
+    ("page", "arguments"),
+    [(ROOT / "README.md", "a"), (TUTORIAL, "a"), (TUTORIAL, "d http://127.0.0.1:7004")],
+    ids=["counter", "votes", "joining"],
+)
+def test_ctrl_c_ends_a_member_without_a_traceback(terminals: Terminals, page: Path, arguments: str) -> None:
+    name = arguments[0]
+    log = terminals.directory / f"{name}.log"
+    terminals.save("program.py", blocks(page, "python")[0])
+    subprocess.run(blocks(TUTORIAL, "sh")[0], shell=True, cwd=terminals.directory, check=True)
+    terminals.start(f"python program.py {arguments}")
+
+    def waits_for_the_others() -> None:
+        assert log.read_text()
+
+    insist(waits_for_the_others)
+    terminals.processes[name].send_signal(signal.SIGINT)
+    assert terminals.processes[name].wait(PATIENCE) == 0, log.read_text()
+    assert "Traceback" not in log.read_text()

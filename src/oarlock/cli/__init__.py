@@ -76,6 +76,8 @@ _REPLICA_COMMANDS = {
 """The commands of `oarlock replica` that `oarlock --help` shows, with their summaries."""
 _SECTIONS = {
     "The library: run and operate its members": (*_REPLICA_COMMANDS, "replica"),
+    "Learn Raft, and verify it": ("lab", "sim", "check"),
+    "The library and the etcd server: find a fault": ("doctor", "inspect"),
     "The etcd server: run a cluster": ("serve", "demo", "member", "move-leader", "endpoint", "bench"),
     "The etcd server: read and write": ("get", "put", "del", "txn", "watch", "lease", "lock", "elect"),
     "The etcd server: back up and maintain": (
@@ -83,8 +85,6 @@ _SECTIONS = {
         *("compaction", "defrag", "alarm"),
     ),
     "The etcd server: control access": ("auth", "user", "role"),
-    "The library and the etcd server: find a fault": ("doctor", "inspect"),
-    "Learn Raft, and verify it": ("lab", "sim", "check"),
     "Other": ("completion", "version"),
 }
 """The headings of `oarlock --help`, by product and by task. Every command belongs under one of them."""
@@ -165,7 +165,12 @@ def oarlock() -> None:
     """Oarlock: Raft for Python.
 
     \b
-    A library for replicated classes, locks and queues: `oarlock replica serve`.
+    Replicate a class in your own program: `from oarlock.sync import Replica`.
+    The README has a whole example, and docs/replicate.md is the tutorial.
+    Watch Raft run in the browser, and write it yourself: `oarlock lab`.
+
+    \b
+    Locks and queues, without a class: `oarlock replica serve`.
     A key-value server that speaks the etcd v3 API: `oarlock demo`.
 
     Run `oarlock COMMAND --help` for the options of a command.

@@ -23,8 +23,8 @@ from oarlock.tls import reason
 Page = TypeVar("Page")
 BYTES_MAX = 16 << 20
 _NOT_HTTP = (
-    "this port does not speak HTTP: use a server's client port or a member's monitor port, or, for ready "
-    "members, `oarlock replica status --config admin.toml`"
+    "this port does not speak HTTP, so it may be a peer port: use a server's client port, or the port that a "
+    "Replica gets as `monitor=`. For ready members, run `oarlock replica status --config admin.toml`"
 )
 
 

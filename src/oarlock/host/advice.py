@@ -29,7 +29,7 @@ class Wording(msgspec.Struct, frozen=True):
     token_settings: str = "token_file and admin_token_file"
     how_to_upgrade: str = "call `upgrade()`"
     how_to_query_all: str = (
-        "add their addresses to --endpoints. A member in your own program needs the argument `monitor`"
+        "add their addresses to --endpoints. A member in your own program needs the argument `monitor=`"
     )
     how_to_log_in: str = "pass token_file=…"
     how_to_secure_port: str = (

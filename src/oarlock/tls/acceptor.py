@@ -46,6 +46,20 @@ _RECORD_BYTES = 1 << 14
 FIRST_BYTES = b"\x16\x03"
 """The first bytes of a TLS connection: a handshake record (RFC 8446, 5.1)."""
 _NO_TLS = "it does not speak TLS, which is required: use an https URL"
+HTTP_AT_PEER_PORT = (
+    "it speaks HTTP, but this port is for the other members. `oarlock doctor` and browsers need a server's "
+    "client port, or the port that a Replica gets as `monitor=`"
+)
+_HTTP_METHODS = (b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PRI ")
+_HTTP_IN_ALPN = b"\x08http/1.1"
+"""How a ClientHello, which is not encrypted, offers HTTP (RFC 7301, 3.1). Members offer no protocol."""
+
+
+def speaks_http(first_bytes: bytes) -> bool:
+    """Return whether a connection that begins with these bytes comes from an HTTP or HTTPS client."""
+    if first_bytes.startswith(FIRST_BYTES):
+        return _HTTP_IN_ALPN in first_bytes
+    return first_bytes.startswith(_HTTP_METHODS)
 
 
 class Acceptor:
@@ -150,6 +164,8 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._closing = False
         self._received_data = False
+        self._is_misdirected = False
+        """Whether an HTTP client has come to a port with a secret. Its failure says nothing about secrets."""
         self._error: Exception | None = None
 
     # ---- As the protocol of the socket
@@ -165,6 +181,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             return
         if not self._received_data:
             self._received_data = True
+            self._is_misdirected = self._acceptor.has_secret and speaks_http(data)
             if not FIRST_BYTES.startswith(data[:2]):
                 why = NO_SECRET if self._acceptor.has_secret else _NO_TLS
                 self._socket.write(self._acceptor.refusal(why))
@@ -245,7 +262,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
     def _log_failure(self, why: str) -> None:
         name = self._socket.get_extra_info("peername")
         host, port = name[:2] if isinstance(name, tuple) else ("a Unix socket", None)
-        self._acceptor.complain(host, port, why)
+        self._acceptor.complain(host, port, HTTP_AT_PEER_PORT if self._is_misdirected else why)
 
     def _read(self, protocol: asyncio.Protocol) -> None:
         """Deliver all decrypted data in one call, so that the protocol can batch its responses."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, cast
 
 from oarlock.errors import SnapshotUnavailable, StorageError, WireError
 from oarlock.raft.messages import Message
-from oarlock.tls.acceptor import FIRST_BYTES
+from oarlock.tls.acceptor import FIRST_BYTES, HTTP_AT_PEER_PORT, speaks_http
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX, REVERSE_BYTES_MAX, set_socket_options
 from oarlock.transport.handshake import version_rejection
 from oarlock.transport.rtt_probe import ECHO, UNANSWERED_MAX
@@ -257,7 +257,9 @@ class InboundConnection(asyncio.Protocol):
                     return
         except WireError as error:
             self._inbound.failures[self.sender] += 1
-            if not self.sender and data.startswith(FIRST_BYTES):
+            if not self.sender and speaks_http(data):
+                self._answer(HelloRejected(HTTP_AT_PEER_PORT))
+            elif not self.sender and data.startswith(FIRST_BYTES):
                 self._answer(_NO_TLS)  # from any reply in the clear, the caller learns what is wrong
             else:
                 self._inbound.warn_once(self._address, str(error))

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oarlock.cli.etcd.connection import HTTP1, tls_context
-from oarlock.cli.failure import current_hints, set_hints
+from oarlock.cli.failure import OWN_PROGRAM, current_hints, set_hints
 from oarlock.cli.flags import command
 from oarlock.cli.options import duration_option, endpoints_option, json_option, tls_options
 from oarlock.cli.output import json_line
@@ -45,43 +45,51 @@ def doctor_command(
     rejected votes with their reasons, followers that hold back commits, slow disks and stuck membership
     changes. Works without a leader and changes nothing.
 
-    The --endpoints are etcd servers, or the monitoring ports of Replicas. For ready members, give --config,
-    or run `oarlock replica status`.
+    The --endpoints are etcd servers, or the ports that Replicas get as `monitor=`. For ready members, give
+    --config, or run `oarlock replica status`.
 
     The exit code is 0 if nothing is wrong, and 1 otherwise.
     """
     timeout = max(timeout, TIMEOUT_MIN)
     if config is None:
-        return report(run_async(gather(endpoints, timeout, tls_context(options, HTTP1))), write_out)
+        statuses = run_async(gather(endpoints, timeout, tls_context(options, HTTP1)))
+        return report(statuses, write_out, if_all_silent=OWN_PROGRAM)
     from oarlock.ready.statuses import gather_statuses
 
     set_hints(None)
     return report(run_async(gather_statuses(config, timeout)), write_out)
 
 
-def report(statuses: dict[str, Status | str], write_out: str) -> int:
-    """Print the statuses and their diagnosis, and return the exit code."""
+def report(statuses: dict[str, Status | str], write_out: str, if_all_silent: str = "") -> int:
+    """Print the statuses and their diagnosis, and return the exit code.
+
+    Args:
+        if_all_silent: Further advice, for the case that none of the user's endpoints has answered.
+    """
     from oarlock.monitoring.doctor import Severity, diagnose
 
     findings = diagnose(statuses)
     if write_out == "json":
         click.echo(json_line([_plain(finding) for finding in findings]), nl=False)
     else:
-        _print(statuses, findings)
+        _print(statuses, findings, if_all_silent)
     return 1 if any(finding.severity >= Severity.WARNING for finding in findings) else 0
 
 
-def _print(statuses: dict[str, Status | str], findings: list[Finding]) -> None:
+def _print(statuses: dict[str, Status | str], findings: list[Finding], if_all_silent: str) -> None:
     for endpoint, status in statuses.items():
         _print_line(f"{endpoint}: {status if isinstance(status, str) else _summary(status)}")
     click.echo()
-    hints = current_hints() if all(isinstance(status, str) for status in statuses.values()) else None
+    are_all_silent = all(isinstance(status, str) for status in statuses.values())
+    hints = current_hints() if are_all_silent else None
     for finding in findings:
         _print_line(f"{finding.severity.name:<8}  {finding.text}")
         if finding.advice and not hints:
             _print_line(f"{'':8}  → {finding.advice}")
     if hints:
         _print_line(f"{'':8}  → {hints.for_diagnosis}")
+    elif are_all_silent and if_all_silent:
+        _print_line(f"{'':8}  → {if_all_silent}")
     if not findings:
         click.echo("Nothing is wrong.")
 
