@@ -871,6 +871,10 @@ class Runtime:
         # A custom transport need not report exits.
         return bool(getattr(status, "address", "")) and not getattr(status, "has_exited", False)
 
+    def first_start_obstacle(self) -> str:
+        """Return for which members this one waits before it participates for the first time, or ""."""
+        return "" if self._admission is None else self._admission.obstacle()
+
     def secrets_differ(self) -> bool:
         """Return whether a peer is disconnected because it has another secret than this member."""
         return any(each.secrets_differ for each in self._transport.peer_status().values())
