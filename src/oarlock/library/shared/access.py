@@ -72,6 +72,11 @@ _RELEASE_SECONDS = 600.0
 """How long a worker waits for the member's stop, which may hand over a large state and write a snapshot."""
 QUIET_SECONDS = 5.0
 """How long a worker waits for its member before it says so, and the least time between two such lines."""
+_NOTICE_SECONDS = 4.0
+"""After this time, which is more than the member lingers, the worker warns that it still waits."""
+_WAITS_FOR_STOP = (
+    "this worker waits for the shared member in %s to stop, which may write a snapshot first: do not kill it"
+)
 READS_PER_CONNECTION = 20
 """A loop gets its own connection after so many reads, because some servers start a loop for each request."""
 
@@ -202,6 +207,8 @@ class SharedLink(PooledLink):
             self._disconnected(channel)
             self._reject(Stopped(CLOSED))
             copy.shutdown(socket.SHUT_WR)
+            _log.info(_WAITS_FOR_STOP, self._directory)
+            notice = self.loop.call_later(_NOTICE_SECONDS, _log.warning, _WAITS_FOR_STOP, self._directory)
             try:
                 async with asyncio.timeout(_RELEASE_SECONDS):
                     while await self.loop.sock_recv(copy, 1 << 16):
@@ -211,6 +218,8 @@ class SharedLink(PooledLink):
                     "the shared member has not stopped within %g s: keep its host running until it has",
                     _RELEASE_SECONDS,
                 )
+            finally:
+                notice.cancel()
 
     def _on_notice(self, channel: Channel, notice: object) -> None:
         if isinstance(notice, Failure):
