@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from oarlock.raft.quorum import agreed
+from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import Status
 
@@ -15,9 +17,21 @@ def disconnected_peers(status: Status) -> str:
     )
 
 
-def secret_mismatch(runtime: Runtime) -> str:
-    """Return `disconnected_peers` if the secret of one of them differs from this member's, or else ""."""
+def setup_problem(runtime: Runtime) -> str:
+    """Return which peers have another secret, or are missing at the first start; "" if there are none."""
     # A status is too expensive for each of the requests that time out together in an outage.
-    if not runtime.secrets_differ():
-        return ""
-    return disconnected_peers(runtime.status())
+    if runtime.secrets_differ():
+        return disconnected_peers(runtime.status())
+    return runtime.first_start_obstacle()
+
+
+def why_still_starting(runtime: Runtime) -> str:
+    """Return why a member that has just started cannot serve yet."""
+    if problem := setup_problem(runtime):
+        return problem
+    connected = [runtime.node_id, *filter(runtime.is_connected, runtime.others)]
+    configuration = runtime.configuration
+    if not configuration.voters or agreed(configuration, dict.fromkeys(connected, 1), 0):
+        return "the cluster is still starting"
+    absent = sorted(member_name(runtime.raft, each) for each in runtime.others if each not in connected)
+    return f"this member reaches no majority of the voters: it has no connection to {', '.join(absent)}"

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from oarlock.errors import RequestTimeout, WrongVersion
-from oarlock.library.connections import secret_mismatch
+from oarlock.library.connections import why_still_starting
 from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.call_probes import CallProbes
 from oarlock.library.consistency.code_identity import Code, command_bodies
@@ -203,8 +203,7 @@ class PeerCode:
             async with asyncio.timeout(timeout):
                 await self._runtime.until(lambda: self.known)
         except TimeoutError:
-            why = secret_mismatch(self._runtime) or "a majority of the members has not started"
-            raise RequestTimeout(timeout, False, why) from None
+            raise RequestTimeout(timeout, False, why_still_starting(self._runtime)) from None
 
     def check(self, call: Call) -> None:
         """Raise `WrongVersion` if a running member, or the majority, could not apply a call."""

@@ -22,7 +22,7 @@ from typing import Any
 from oarlock.errors import RequestTimeout, Stopped, UsageError, WrongVersion
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Decode
-from oarlock.library.connections import secret_mismatch
+from oarlock.library.connections import why_still_starting
 from oarlock.library.consistency.build_gate import describe
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.member.builds.router import ELSEWHERE
@@ -45,6 +45,7 @@ _SWITCH_SECONDS = 2.0
 _POLL_SECONDS = 0.02
 """How soon the lines notice the end of an obstacle that does not wake them."""
 _CLOSED = "this member is not ready for commands"
+_STARTING = "the cluster is still starting"
 _FULL = "earlier commands are still pending"
 _number = attrgetter("number")
 
@@ -150,7 +151,7 @@ class Admission:
         if router is not None and route == ELSEWHERE:
             router.forward(ticket)
             return True
-        ticket.obstacle = "the cluster is still starting" if route is None else self._obstacle(ticket)
+        ticket.obstacle = _STARTING if route is None else self._obstacle(ticket)
         if route is None or ticket.obstacle or (checked := self._check(ticket)) is None:
             return False
         call, entry = checked
@@ -165,7 +166,7 @@ class Admission:
 
     def _obstacle(self, ticket: Ticket) -> str:
         if not (self._peers.known or self._machine.extensions.tenure.build):
-            return secret_mismatch(self._runtime) or "a majority of the members has not started"
+            return _STARTING
         if not self.is_open:
             return _CLOSED
         return "" if self._overload.has_room() or ticket.is_urgent else _FULL
@@ -298,6 +299,8 @@ class Admission:
         router, obstacle = self._reads.router, self._lines[ticket.caller][0].obstacle
         # A window also fills while there is no quorum, which is no overload.
         is_overloaded = obstacle == _FULL and self._runtime.pace.idle_seconds < ticket.timeout / 2
+        if obstacle == _STARTING:
+            obstacle = why_still_starting(self._runtime)
         why = (router and router.obstacle()) or ("" if obstacle in (_CLOSED, _FULL) else obstacle)
         self._leave(ticket, refusal() if is_overloaded else RequestTimeout(ticket.timeout, False, why))
 

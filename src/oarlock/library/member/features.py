@@ -17,6 +17,7 @@ import msgspec
 
 from oarlock.errors import RequestTimeout, WrongVersion
 from oarlock.host.advice import wording
+from oarlock.library.connections import why_still_starting
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, NotEnabled, encode_enable
 from oarlock.machine.levels import INITIAL_LEVEL, LEVEL, OLDEST_PEER_LEVEL, RELEASES, Since
@@ -131,7 +132,7 @@ class Features:
                 async with asyncio.timeout(timeout):
                     await runtime.until(lambda: runtime.halted is not None or not self._is_new_database())
             except TimeoutError:
-                raise RequestTimeout(timeout, False, "the cluster is still starting") from None
+                raise RequestTimeout(timeout, False, why_still_starting(runtime)) from None
 
     def _has_lowest_level(self) -> bool:
         return self._machine.extensions.level <= Since.BUILT_INS

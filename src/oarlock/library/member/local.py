@@ -37,7 +37,7 @@ from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
 from oarlock.library.backup_store.places import check_usable_here
 from oarlock.library.backups import BackupFile, back_up, check_target
 from oarlock.library.changes import StateChange
-from oarlock.library.connections import secret_mismatch
+from oarlock.library.connections import setup_problem
 from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.assembly import Assembly
@@ -376,7 +376,7 @@ class LocalAccess(MemberAccess):
         except RequestTimeout as error:
             if runtime.leader_id:
                 raise
-            raise RequestTimeout(error.seconds, False, secret_mismatch(runtime) or _NO_LEADER) from None
+            raise RequestTimeout(error.seconds, False, setup_problem(runtime) or _NO_LEADER) from None
         return await self._save_applied(backup, timeout)
 
     async def _salvage(self) -> int:

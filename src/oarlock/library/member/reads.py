@@ -19,7 +19,7 @@ from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, Stopped, Usag
 from oarlock.host.clock import suspended
 from oarlock.host.timeouts import wait_for
 from oarlock.library.changes import StateChange, change_since
-from oarlock.library.connections import disconnected_peers, secret_mismatch
+from oarlock.library.connections import disconnected_peers, setup_problem
 from oarlock.library.consistency.code_rules import obstacle_of
 from oarlock.library.member.builds.router import Router
 from oarlock.library.member.slow_queries import SlowQueries
@@ -136,7 +136,7 @@ class Reads:
                 raise
             await self._retry_barrier(timeout)
         except RequestTimeout as error:
-            if why := secret_mismatch(self.runtime):
+            if why := setup_problem(self.runtime):
                 raise RequestTimeout(error.seconds, False, why) from None
             raise
         self._suspended = seconds

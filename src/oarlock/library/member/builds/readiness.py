@@ -6,6 +6,7 @@ import asyncio
 import logging
 import math
 
+from oarlock.library.connections import setup_problem
 from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_gate import describe
 from oarlock.library.consistency.build_rules import Condition
@@ -167,7 +168,7 @@ class Readiness:
         """Return why a call may have timed out, or ""."""
         tenure = rules.latest_tenure(self._roster.reports)
         if not self._runtime.leader_id:
-            return "there is no leader"
+            return setup_problem(self._runtime) or "there is no leader"
         if outage := self.outage():
             return outage
         if (due := rules.successor(self._runtime.configuration, tenure, self._roster.reports)) is not None:

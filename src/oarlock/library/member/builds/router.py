@@ -22,6 +22,7 @@ from oarlock.errors import (
     with_code,
 )
 from oarlock.library.changes import StateChange
+from oarlock.library.connections import why_still_starting
 from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_gate import describe
 from oarlock.library.exactly_once import Attempts
@@ -258,7 +259,7 @@ class Router:
         began = self._clock()
         while not (self._is_closed or self._runtime.is_faulty) and self._awaits_first_build():
             if self._clock() >= deadline:
-                raise RequestTimeout(round(deadline - began, 2), False, "the cluster is still starting")
+                raise RequestTimeout(round(deadline - began, 2), False, why_still_starting(self._runtime))
             await asyncio.sleep(_RETRY_SECONDS)
         self._check_open()
 
