@@ -24,6 +24,7 @@ from oarlock.machine.values.calls import (
     argument_error,
     decode_call,
     encode_decoded,
+    fresh_arguments,
     spec_of,
 )
 from oarlock.machine.values.generics import hints_of
@@ -93,7 +94,8 @@ class Methods:
             )
             raise with_code(UsageError(why), "unknown_query")
         arguments = method.spec.arguments_of(decoded)
-        run = partial(_run_query, method, decoded, arguments, bytes_max)
+        for_each_run = fresh_arguments(arguments, partial(method.spec.arguments_of, decoded))
+        run = partial(_run_query, method, decoded, for_each_run, bytes_max)
         return PreparedQuery(run, method.prefix, method.spec.name, arguments, call, bytes_max)
 
     def call_from_json(
@@ -126,9 +128,13 @@ class Methods:
 
 
 def _run_query(
-    method: _Method, call: Call, arguments: list[Any], bytes_max: int | None, in_slices: bool = True
+    method: _Method,
+    call: Call,
+    arguments: Callable[[], list[Any]],
+    bytes_max: int | None,
+    in_slices: bool = True,
 ) -> Draft:
-    result = method.function(method.machine, *arguments)
+    result = method.function(method.machine, *arguments())
     if is_small_atom(result):  # the most common case
         return method.spec.results.encode_for(call.shape, result)
     return draft_of(result, method.spec, call, bytes_max, in_slices)

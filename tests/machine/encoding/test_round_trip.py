@@ -303,7 +303,7 @@ def test_recursive_types_are_compared() -> None:
     keep.__annotations__ = {"tree": Tree}
     globals()["Tree"] = Tree
     try:
-        [tree] = MethodSignature(keep).copy_arguments((Tree(PARTY, [Tree(PARTY)]),), {})
+        [tree] = MethodSignature(keep).query_arguments((Tree(PARTY, [Tree(PARTY)]),), {})()
     finally:
         del globals()["Tree"]
     assert tree.below[0].at.day == 1

@@ -77,7 +77,7 @@ def outcomes_of_calls(annotation, values, level):
 
     def as_argument(value):
         entry = spec.encode("", (value,), {})
-        return entry, spec.logged_arguments(decode_call(entry), level), spec.copy_arguments((value,), {})
+        return entry, spec.logged_arguments(decode_call(entry), level), spec.query_arguments((value,), {})()
 
     def as_named_value(value):
         return (stored := named.encode(value, "name")), named.decode(stored, "name")

@@ -10,6 +10,7 @@ import inspect
 import operator
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import accumulate
 from types import GenericAlias
 from typing import Any
@@ -408,12 +409,30 @@ class MethodSignature:
             bound.apply_defaults()  # arguments are stored by position, so there must be no gaps
         return bound.args[1:]
 
-    def copy_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:
-        """Return the arguments that a query receives. Raises `UsageError`."""
+    def query_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Callable[[], list[Any]]:
+        """Return a function that returns the arguments for each run of a query. Raises `UsageError`."""
         args = self._positional(args, kwargs)
         if len(args) == len(self._exact) and all(map(_is_small_atom, self._exact, args)):
-            return list(args)
-        return [each.received for each in self._pass(args)]
+            return partial(list, args)
+        passed = self._pass(args)
+        # By the time of a second run, the caller may have changed its own objects, too.
+        return fresh_arguments([each.received for each in passed], partial(self._decode_passed, passed))
+
+    def _decode_passed(self, passed: list[Passed]) -> list[Any]:
+        raw, details = [msgspec.Raw(each.encoded) for each in passed], [each.details for each in passed]
+        tagged = any(map(_is_tagged, passed))
+        return self.arguments_of(
+            Call(self.name, raw, shape=self.shape, details=details if any(details) else None, tagged=tagged)
+        )
+
+
+def fresh_arguments(first: list[Any], decode: Callable[[], list[Any]]) -> Callable[[], list[Any]]:
+    """Return a function that returns `first` once, and then the arguments as they are decoded anew.
+
+    A query may change its arguments, and runs again if it is slow or watched, or if its result is long.
+    """
+    unused = [first]
+    return lambda: unused.pop() if unused else decode()
 
 
 def _is_small_atom(exact: frozenset[object], value: Any) -> bool:
@@ -599,8 +618,8 @@ def prepare_query(
     """
     _check_kind(function, "query")
     spec = spec_of(function, machine)
-    arguments = spec.copy_arguments(args, kwargs)
-    return lambda: spec.results.copy(function(machine, *arguments))
+    arguments = spec.query_arguments(args, kwargs)
+    return lambda: spec.results.copy(function(machine, *arguments()))
 
 
 def run_query(
