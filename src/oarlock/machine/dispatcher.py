@@ -275,8 +275,8 @@ class MachineAdapter:
         known = self._sessions.outcome(call.session, call.serial)
         if known is None or known.call not in (0, call.original or checksum_of(call)):
             return None
-        if known.kind != VALUE and (error := known.error()):
-            raise error
+        if known.kind != VALUE:
+            raise self.causes.error_for_retry(call, known)
         self._check_part(call)
         return known.exact or known.data
 
@@ -848,6 +848,8 @@ class MachineAdapter:
             encoded = spec.results.encode(result)
         except CommandFailed as failure:
             self._sessions.leave(id_, serial, Outcome.of_error(FAILED, failure, called))
+            if failure.__cause__ is not None:
+                self.causes.keep_for_retries(call, self.causes.as_data(failure.__cause__))
             raise
         except UsageError as error:
             self._sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error, called))
@@ -865,7 +867,7 @@ class MachineAdapter:
         if command.request is None:
             return None
         if outcome.kind != VALUE:
-            raise outcome.error()
+            raise self.causes.error_for_retry(call, outcome)
         encoded = outcome.exact or outcome.data
         return (
             encoded if command.request is call else self.commands.find(call.name).spec.results.decode(encoded)

@@ -60,6 +60,8 @@ def _apply_command(
         error = adapter.causes.error_of(entry.failed, has_caller=command.request is not None)
         kind = FAILED if entry.failed.fault is Fault.RAISED else WRONG_RESULT
         adapter.sessions.settle(call, Outcome.of_error(kind, error, called))
+        if call.session:
+            adapter.causes.keep_for_retries(call, entry.failed.cause, entry.failed.place)
         try:
             raise error
         finally:
