@@ -121,6 +121,15 @@ groups:
         annotations:
           summary: "The file of {{ $labels.instance }} has a problem: {{ $labels.problem }}"
           description: "The member's log and `oarlock replica status` give the reason."
+  # Replicas with a class on SQLite.
+  - name: oarlock-sqlite
+    rules:
+      - alert: OarlockCommandBlocksWrites
+        expr: oarlock_long_command_seconds{job="oarlock"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The command {{ $labels.command }} has run for {{ $value | humanizeDuration }}, and other commands have to wait"
+          description: "The log of {{ $labels.instance }} has its stack."
   # Replicas and ready members with scheduled backups.
   - name: oarlock-backups
     rules:

@@ -310,6 +310,8 @@ class Busy(RequestError):
     subclass, because clients of 0.2 would not recognize one."""
     _is_final = False
     """Whether a session must not repeat the command, which would then run after its caller's later ones."""
+    _losses = 0
+    """How often the command was lost with a leader during this attempt."""
 
 
 class OutOfSpace(Busy):
@@ -327,6 +329,7 @@ class RequestTimeout(RequestError):
 
     _code = "request_timeout"
     _what = "no answer"
+    _why = ""
 
     def __init__(self, seconds: float, outcome_unknown: bool, why: str = "") -> None:
         self.seconds = seconds
@@ -334,6 +337,7 @@ class RequestTimeout(RequestError):
         outcome = "it may still be applied" if outcome_unknown else "nothing was done"
         # The reason may be the text of another request's timeout, whose outcome is not this one's.
         why = why.replace("; it may still be applied", "").replace("; nothing was done", "")
+        self._why = why
         super().__init__(f"{self._what} within {seconds:g} s; {outcome}" + (f": {why}" if why else ""))
 
 

@@ -15,6 +15,7 @@ tests:
       - {series: 'oarlock_certificate_remaining_seconds{job="oarlock",instance="a"}', values: 5200000x10 600000x10}
       - {series: 'oarlock_file_problem{job="oarlock",instance="a",problem="rejected"}', values: 0x10 1x10}
       - {series: 'oarlock_backup_overdue_seconds{job="oarlock",instance="a"}', values: 0x10 1+60x10}
+      - {series: 'oarlock_long_command_seconds{job="oarlock",instance="a",command="order"}', values: _x11 30+60x9}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 10m, exp_samples: []}
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -29,6 +30,7 @@ tests:
           - {labels: '{alertname="OarlockCertificateExpiresSoon"}', value: 1}
           - {labels: '{alertname="OarlockCertificateAboutToFail"}', value: 1}
           - {labels: '{alertname="OarlockFileProblem"}', value: 1}
+          - {labels: '{alertname="OarlockCommandBlocksWrites"}', value: 1}
           - {labels: '{alertname="OarlockBackupOverdue"}', value: 1}
     alert_rule_test:
       - alertname: OarlockBudgetAlmostUsed

@@ -6,6 +6,7 @@ This module does no I/O. Whoever runs it passes a clock, and a function that sen
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from typing import Protocol
 
 from oarlock.errors import (
@@ -19,10 +20,16 @@ from oarlock.errors import (
     with_code,
 )
 from oarlock.machine import Refused
+from oarlock.runtime.lost_commands import pause_after
 
 ATTEMPT_SECONDS = 2.0
 """How long to wait for a response before retrying a command."""
 _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.05, 1.0
+_ORDINARY_LOSSES = 2
+"""How often a restart of the members, one after the other, can interrupt one call."""
+
+retrying: ContextVar[bool] = ContextVar("oarlock_retrying", default=False)
+"""Is set while a command is sent of which an earlier attempt may have been lost."""
 
 SendOnce = Callable[[float, float], Awaitable[bytes]]
 """Sends a command, and returns the encoded result.
@@ -46,10 +53,10 @@ def attempt_seconds(timeout: float, left: float) -> float:
     return min(left, max(ATTEMPT_SECONDS, timeout / 5))
 
 
-def timeout_of(seconds: float, outcome_unknown: bool, *, in_transit: bool) -> RequestTimeout:
+def timeout_of(seconds: float, outcome_unknown: bool, *, in_transit: bool, why: str = "") -> RequestTimeout:
     """Return the error for a timeout, which is not the cluster's fault if data was still in transit."""
     if not in_transit:
-        return RequestTimeout(seconds, outcome_unknown)
+        return RequestTimeout(seconds, outcome_unknown, why)
     why = "data was still in transit, so this link needs a longer timeout or smaller values"
     return with_code(RequestTimeout(seconds, outcome_unknown, why), "slow_link")
 
@@ -69,6 +76,7 @@ class Attempts:
         self.maybe_applied = False
         self._timeout = timeout
         self._deadline = deadline
+        self._losses = 0
 
     async def run(self, send: SendOnce, clock: Clock, first: Callable[[], bytes] | None = None) -> bytes:
         """Send the command until there is an answer, and return the encoded result.
@@ -80,16 +88,22 @@ class Attempts:
             Refused: The command was not executed. It can be retried with a new serial number.
             RequestError: See `Session.submit`.
         """
-        pause, in_transit = _PAUSE_SECONDS, False
+        pause, in_transit, why = _PAUSE_SECONDS, False, ""
         while (left := self._deadline - clock.time()) > 0 or first is not None:
             made, first = first, None
             try:
-                return made() if made else await send(attempt_seconds(self._timeout, left), left)
+                if made:
+                    return made()
+                if self.maybe_applied or self._losses:
+                    return await self._retry(send, left)
+                return await send(attempt_seconds(self._timeout, left), left)
             except RequestTimeout as error:
                 self.maybe_applied |= error.outcome_unknown
                 in_transit = error.code == "slow_link"
+                why = why if in_transit else error._why or why
             except OutcomeUnknown:
                 self.maybe_applied = True
+                await self._pause_after_losses(1, clock)
             except Stopped as error:
                 if self.maybe_applied and not error.outcome_unknown:
                     raise Stopped("the replica has stopped", outcome_unknown=True) from None
@@ -106,10 +120,31 @@ class Attempts:
             except Refused:
                 raise
             except Busy as error:
+                if error._losses:
+                    await self._pause_after_losses(error._losses, clock)
+                    continue
                 if (left <= pause or error._lasting or error._is_final) and not self.maybe_applied:
                     raise
                 if left <= pause:
                     break
                 await clock.sleep(pause)
                 pause = min(2 * pause, _PAUSE_SECONDS_MAX)
-        raise timeout_of(self._timeout, self.maybe_applied, in_transit=in_transit)
+        raise timeout_of(self._timeout, self.maybe_applied, in_transit=in_transit, why=self._cause(why))
+
+    async def _retry(self, send: SendOnce, left: float) -> bytes:
+        before = retrying.set(True)
+        try:
+            return await send(attempt_seconds(self._timeout, left), left)
+        finally:
+            retrying.reset(before)
+
+    async def _pause_after_losses(self, count: int, clock: Clock) -> None:
+        self._losses += count
+        if (seconds := min(pause_after(self._losses, self._timeout), self._deadline - clock.time())) > 0:
+            await clock.sleep(seconds)
+
+    def _cause(self, why: str) -> str:
+        """Return the reason for the timeout, given the latest one that a member has named."""
+        if self._losses <= _ORDINARY_LOSSES:
+            return why
+        return f"the command was lost {self._losses} times: check whether a command ends the leader's process"

@@ -14,6 +14,7 @@ from oarlock.monitoring.cluster_view import ClusterView, would_campaign
 from oarlock.monitoring.findings import Finding as Finding
 from oarlock.monitoring.findings import Severity as Severity
 from oarlock.monitoring.findings import critical, info, warning
+from oarlock.monitoring.health import long_command_problem
 from oarlock.monitoring.pause_findings import pause_findings
 from oarlock.monitoring.ready_findings import member_findings, usage_findings
 from oarlock.raft.reasons import Reason
@@ -334,6 +335,13 @@ def _machines(view: ClusterView) -> Iterator[Finding]:
         if machine.halted:
             yield critical(
                 f"{name} applies nothing: {machine.halted}", "use the other members meanwhile", status.id
+            )
+        if machine.long_command:
+            yield critical(
+                f"on {name}, {long_command_problem(machine)}",
+                "that member's log has its stack. It is undone once it has kept others waiting for "
+                "RuntimeLimits.command_timeout",
+                status.id,
             )
         for text in machine.warnings:
             yield warning(f"on {name}, {text}", "correct the class", status.id)

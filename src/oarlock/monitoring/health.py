@@ -7,7 +7,7 @@ from typing import NamedTuple, Protocol
 
 from oarlock.errors import RequestError
 from oarlock.runtime.startup import AWAITS_VOTE, Step, connected
-from oarlock.runtime.status import Status
+from oarlock.runtime.status import MachineStatus, Status
 
 
 class Health(NamedTuple):
@@ -54,6 +54,8 @@ def problem_of(status: Status) -> str:
         return "this member was removed from the cluster"
     if status.machine is not None and status.machine.halted:
         return f"this member applies nothing: {status.machine.halted}"
+    if status.machine is not None and status.machine.long_command:
+        return long_command_problem(status.machine)
     if status.waiting:
         return status.waiting
     if not status.leader and status.conflicts:
@@ -67,6 +69,13 @@ def problem_of(status: Status) -> str:
         return "this member has not caught up since its start"
     # The etcd server keeps etcd's meaning of readiness.
     return "" if status.machine is None else _deployment_problem(status)
+
+
+def long_command_problem(machine: MachineStatus) -> str:
+    return (
+        f"the command {machine.long_command} has run for {machine.long_command_seconds:.0f} s, and other "
+        "commands have to wait for it"
+    )
 
 
 def _awaited_voters(status: Status) -> str:

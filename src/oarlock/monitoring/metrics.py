@@ -105,6 +105,11 @@ def _machine(status: Status) -> Iterator[Metric]:
     )
     if (backups := machine.backups) is not None:
         yield gauge("oarlock_backup_overdue_seconds", "How long a backup has been overdue.", backups.overdue)
+    text = "How long a command on SQLite has run, from 30 seconds on."
+    running = gauge("oarlock_long_command_seconds", text, labels=["command"])
+    if machine.long_command:
+        running.add_metric([machine.long_command], machine.long_command_seconds)
+    yield running
     yield gauge("oarlock_machine_halted", "Whether this member is halted.", bool(machine.halted))
     yield gauge(
         "oarlock_machine_quarantined_states", "Diverged states in quarantine.", len(machine.quarantined)

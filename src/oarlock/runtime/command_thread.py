@@ -10,13 +10,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Generic, TypeVar, cast
 
-from oarlock.host.concurrency.threads import stack_of, start_thread, unpatched
+from oarlock.host.concurrency.threads import application_stack_of, raise_in_thread, start_thread, unpatched
 from oarlock.host.contention import ThreadUsage, has_waited_for_gil
 
 T = TypeVar("T")
 
 _IDLE_SECONDS = 2.0
 """The thread ends after this time without work, so a follower has none."""
+
+
+class Interrupted(BaseException):
+    """Ends a command. It is no `Exception`, so that the command does not take it for an error of its own."""
 
 
 class CommandThread(Generic[T]):
@@ -29,6 +33,7 @@ class CommandThread(Generic[T]):
         self._started.acquire()
         self._finished.acquire()
         self._is_alive, self._ident = False, 0
+        self._is_interruptible = False
         self._began = self._ended = ThreadUsage.now()
         self._work: Callable[[], T] | None = None
         self._outcome: T | BaseException | None = None
@@ -57,7 +62,14 @@ class CommandThread(Generic[T]):
 
     def stack(self) -> str:
         """Return where the running function is."""
-        return stack_of(self._ident)
+        return application_stack_of(self._ident)
+
+    def interrupt(self) -> None:
+        """Raise `Interrupted` in the running function. Further calls for that function do nothing."""
+        with self._mutex:
+            if self._is_interruptible:
+                self._is_interruptible = False
+                raise_in_thread(self._ident, Interrupted)
 
     def starved_seconds(self) -> float:
         """Return how long the latest function has taken if it mostly waited for the GIL; otherwise 0."""
@@ -65,7 +77,7 @@ class CommandThread(Generic[T]):
         return seconds if seconds and has_waited_for_gil(self._began, self._ended, seconds) else 0.0
 
     def close(self) -> None:
-        """End the thread now. No function may be running, and none may follow."""
+        """End the thread now. A running function is left to itself, and none may follow."""
         if self._started.locked():
             self._started.release()
 
@@ -83,7 +95,12 @@ class CommandThread(Generic[T]):
     def _run(self, work: Callable[[], T]) -> None:
         self._began = ThreadUsage.now()
         try:
-            self._outcome = work()
+            try:
+                self._is_interruptible = True
+                self._outcome = work()
+            finally:
+                with self._mutex:  # An interruption that is on its way arrives here at the latest.
+                    self._is_interruptible = False
         except BaseException as error:
             self._outcome = error
         self._work, self._ended = None, ThreadUsage.now()

@@ -15,6 +15,9 @@ decrease. If an entry of a later term is applied before the proposal, the propos
 it is safe to send it again. The outcome of a proposal is unknown if the caller times out after the proposal
 was sent. The outcome is also unknown if this member installs a snapshot that may include the proposal.
 
+A proposal that is lost for the second time waits before it is sent again, and later ones pass it: see
+`oarlock.runtime.lost_commands`.
+
 Consecutive proposals with the same timeout form a group (a *bundle*), which grows until it is sent or reaches
 the batch size limit. All proposals in a group are queued, sent and completed together, which saves
 bookkeeping under load. The commands in a group of proposals get consecutive log indexes. If only the first
@@ -29,6 +32,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import groupby
 from typing import Any
 
 import msgspec
@@ -47,6 +51,7 @@ from oarlock.machine import Command
 from oarlock.raft import Entry, Raft
 from oarlock.raft.types import COMMAND, NOBODY, Term
 from oarlock.runtime.deadlines import DeadlineTimer, report
+from oarlock.runtime.lost_commands import lost_error, pause_after
 
 OnDone = Callable[[Any, BaseException | None], None]
 Ours = dict[int, bytes]
@@ -99,6 +104,10 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
     sent_in: Term = _QUEUED
     batch: int = 0
     """The number of the last `Propose` that carried these proposals; 0 if they were appended locally."""
+    losses: int = 0
+    """How often they were lost with a leader."""
+    resumes_at: float = math.inf
+    """When they are queued again, if they pause after a loss."""
 
     def tag(self, place: int) -> bytes:
         return self.commands[place][:TAG_BYTES]
@@ -125,7 +134,11 @@ class Proposals:
         grace: returns for how many seconds a proposal that was sent may currently outlast its timeout.
         on_overdue: gets the request of each proposal that times out after it was sent, and the term in which
             it was sent. It is called before the proposal's callback.
-        keeps_order: whether proposals wait for those of an earlier term, which may have to be sent again.
+        keeps_order: whether the commands are a program's own. They then wait for those of an earlier term,
+            which may have to be sent again, and pause if they are lost repeatedly.
+        is_left_to_caller: returns whether a request that was lost so often fails, for its session to repeat.
+        explain: returns why proposals time out, or "".
+        wake: called when proposals are queued after a pause.
     """
 
     def __init__(
@@ -139,7 +152,11 @@ class Proposals:
         grace: Callable[[], float] = lambda: 0.0,
         on_overdue: Callable[[Any, Term], None] = lambda request, term: None,
         keeps_order: bool = False,
+        is_left_to_caller: Callable[[Any, int], bool] = lambda request, losses: False,
+        explain: Callable[[], str] = lambda: "",
+        wake: Callable[[], None] = lambda: None,
     ) -> None:
+        self._is_left_to_caller, self._explain, self._wake = is_left_to_caller, explain, wake
         self._keeps_order = keeps_order
         self._ordered_in: Term = 0
         self._grace = grace
@@ -378,9 +395,29 @@ class Proposals:
         """Requeue, in order, the proposals that were sent before `term` and can no longer be applied."""
         self._applied_term = term
         lost = [tag for tag, bundle in self._waiting.items() if 0 < bundle.sent_in < term]
+        handed_back: list[tuple[bytes, int]] = []
         for tag in sorted(lost, reverse=True):  # the rest of a split bundle comes last in `_waiting`
-            self._waiting[tag].sent_in = _QUEUED
-            self.queued.appendleft(tag)
+            bundle = self._waiting[tag]
+            bundle.sent_in, bundle.losses = _QUEUED, bundle.losses + 1
+            for part in reversed(self._split_by_fate(bundle)):
+                if self._is_left_to_caller(part.requests[0], part.losses):
+                    handed_back.append((part.tag(0), part.losses))
+                elif self._keeps_order and (pause := pause_after(part.losses, part.timeout)):
+                    part.resumes_at = asyncio.get_running_loop().time() + pause
+                    self._expiry.watch(part.resumes_at)
+                else:
+                    self.queued.appendleft(part.tag(0))
+        for tag, losses in reversed(handed_back):
+            self._fail(tag, partial(lost_error, losses))
+
+    def _split_by_fate(self, bundle: _ProposalBundle) -> list[_ProposalBundle]:
+        """Split a lost group, so that either all proposals of a part are left to their callers, or none."""
+        fates = [self._is_left_to_caller(request, bundle.losses) for request in bundle.requests]
+        parts = [bundle]
+        for size in [len([*run]) for _, run in groupby(fates)][:-1]:
+            parts.append(rest := parts[-1].split(size))
+            self._waiting[rest.tag(0)] = rest
+        return parts
 
     def _next_batch(self, term: Term) -> tuple[dict[bytes, _ProposalBundle], list[bytes]]:
         """Take the next batch of proposals from the queue.
@@ -425,13 +462,17 @@ class Proposals:
         for tag, bundle in list(self._waiting.items()):
             sent = bundle.sent_in != _QUEUED
             if now < bundle.deadline:
-                earliest = min(earliest, bundle.deadline)
+                if now >= bundle.resumes_at:
+                    bundle.resumes_at = math.inf
+                    self.queued.append(tag)
+                    self._wake()
+                earliest = min(earliest, bundle.deadline, bundle.resumes_at)
             elif sent and now < bundle.deadline + grace:
                 earliest = min(earliest, now + _GRACE_CHECK_SECONDS)
             else:
                 for request in bundle.requests if sent else ():
                     self._on_overdue(request, bundle.sent_in)
-                self._fail(tag, partial(RequestTimeout, bundle.timeout, outcome_unknown=sent))
+                self._fail(tag, partial(RequestTimeout, bundle.timeout, sent, self._explain()))
         # Without a leader, `send` does not remove them.
         self.queued = deque(tag for tag in self.queued if tag in self._waiting)
         return earliest

@@ -33,6 +33,7 @@ from oarlock.runtime.startup import Step
 
 _log = logging.getLogger("oarlock.runtime")
 
+MIGRATING = "a migration is running, and calls wait until it has finished"
 _FAILURE_LENGTH_MAX = 2000
 _PATIENCE_SECONDS = 3 * REPEAT_SECONDS
 """How long an operator's switch waits for the members to announce their versions."""
@@ -66,6 +67,8 @@ class VersionReport(msgspec.Struct, frozen=True, tag="version", omit_defaults=Tr
     applied: Index | None = None  # compat-peer: 0.8
     """The sender's applied index, for `ApplyLag`. It is 0 unless the receiver leads and the sender is sound,
     and None from a member that stands by, or whose release does not report it."""
+    is_migrating: bool = False
+    """Whether the sender, as the leader, runs an upgrade of the database, or has yet to apply it."""
 
 
 class Rollout:
@@ -97,6 +100,7 @@ class Rollout:
         self._logged: tuple[Term, bytes] = (0, b"")
         """The term and the command of the last switch that this member proposed."""
         runtime.startup.require(Step.VERSIONS, self._is_settled)
+        runtime.explain_wait = lambda: MIGRATING if self.is_migrating else ""
 
     async def run(self) -> None:
         """Announce and switch. Runs until cancelled."""
@@ -138,6 +142,11 @@ class Rollout:
             each for each in self._announced().values() if each and each.version > self._machine.version
         )
         return next((each.failed_upgrade for each in reports if each.failed_upgrade), "")
+
+    @property
+    def is_migrating(self) -> bool:
+        """Whether commands wait for an upgrade of the database."""
+        return any(each is not None and each.is_migrating for each in self._announced().values())
 
     def obstacle(self, version: int) -> str:
         """Return what prevents the cluster from switching to a version, or "" if nothing does."""
@@ -249,7 +258,10 @@ class Rollout:
         if (sequencer := self._runtime.sequencer) is None:
             return report
         failure = sequencer.executor.failed_upgrade[:_FAILURE_LENGTH_MAX]
-        return msgspec.structs.replace(report, can_execute=sequencer.can_execute, failed_upgrade=failure)
+        is_migrating = sequencer.is_migrating and self._machine.version < self._machine.code_version
+        return msgspec.structs.replace(
+            report, can_execute=sequencer.can_execute, failed_upgrade=failure, is_migrating=is_migrating
+        )
 
     def _report_to(self, peer: NodeId) -> VersionReport:
         runtime = self._runtime

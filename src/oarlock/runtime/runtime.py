@@ -90,6 +90,8 @@ class Runtime:
         is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
             entries in larger batches.
         on_overdue: called with the `request` and the term of a command that was sent, but has timed out.
+        is_left_to_caller: see `Proposals`.
+        explain_wait: returns why commands wait, if it is known.
         jobs: the work that the application does as the leader, which stops before a planned handover.
         own_entry: keeps this member's entry in the configuration up to date. It is set by `start`.
         departure: what is known about this member's coming stop.
@@ -133,6 +135,8 @@ class Runtime:
         self.departure = Departure()
         self.is_watched: Callable[[], bool] = lambda: True
         self.on_overdue: Callable[[Any, Term], None] = lambda request, term: None
+        self.is_left_to_caller: Callable[[Any, int], bool] = lambda request, losses: False
+        self.explain_wait: Callable[[], str] = lambda: ""
         self.explain_timeout: Callable[[], str] = lambda: ""
         self.has_requests = self.snapshot_at_close = False
         self._paused, self._paused_until = "", 0.0
@@ -188,6 +192,9 @@ class Runtime:
             grace=lambda: backlog_seconds if self.has_backlog else 0.0,
             on_overdue=lambda request, term: self.on_overdue(request, term),
             keeps_order=self._runs_application,
+            is_left_to_caller=lambda request, losses: self.is_left_to_caller(request, losses),
+            explain=lambda: self.explain_wait(),
+            wake=self._wake,
         )
         self._reads = Reads(
             random.getrandbits(48), count_max=self.limits.reads_max, retry_after=config.election_timeout
@@ -335,7 +342,7 @@ class Runtime:
             executor=executor,
         )
         if executor is not None:
-            self.sequencer = Sequencer(raft, host, applier, executor)
+            self.sequencer = Sequencer(raft, host, applier, executor, self.limits.command_timeout, self.leave)
             self._proposals.is_urgent = may_overtake
         self._ready_loop = ReadyLoop(
             raft,

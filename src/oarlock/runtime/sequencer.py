@@ -16,13 +16,14 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice, takewhile
 
-from oarlock.errors import Busy
+from oarlock.errors import Busy, OarlockError
 from oarlock.machine.executed.executor import BATCH_SECONDS, Batch, Executor, may_overtake
 from oarlock.raft import NodeId, Raft
 from oarlock.raft.leader_state import LeaderState
 from oarlock.runtime.applier import REST_SECONDS, Applier
 from oarlock.runtime.apply_pace import SLICE_SECONDS
-from oarlock.runtime.command_thread import CommandThread
+from oarlock.runtime.command_thread import CommandThread, Interrupted
+from oarlock.runtime.command_watch import UNHEALTHY_SECONDS, WARNING_SECONDS, CommandWatch
 from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.runtime.settings import Host
 
@@ -36,13 +37,15 @@ _FRAGMENTS_BYTES_MAX = 2 << 20
 _TURN_SECONDS = 0.01
 """A slow command and the event loop take turns of this length, because `sqlite3` gives up the GIL for every
 row, and would crawl beside a busy loop."""
-_WARNING_SECONDS = 1.0
-"""A command is reported after this time, and again each time its duration has quadrupled."""
 _NO_TAG = bytes(TAG_BYTES)
 
 
 class Sequencer:
     """Decides when the calls that one member receives as the leader are run and logged.
+
+    Args:
+        command_timeout: See `RuntimeLimits`.
+        leave: Stops the member, after it has handed its leadership over.
 
     Attributes:
         peers_execute: Whether another member has reported that the cluster logs statements. A halted member
@@ -51,9 +54,18 @@ class Sequencer:
         on_starved: Called with the seconds of consecutive batches that other threads have kept from the GIL.
     """
 
-    def __init__(self, raft: Raft, host: Host, applier: Applier, executor: Executor) -> None:
+    def __init__(
+        self,
+        raft: Raft,
+        host: Host,
+        applier: Applier,
+        executor: Executor,
+        command_timeout: float,
+        leave: Callable[[OarlockError], None],
+    ) -> None:
+        self._command_timeout, self._leave = command_timeout, leave
         self._raft, self._host, self._applier, self.executor = raft, host, applier, executor
-        self.peers_execute = False
+        self.peers_execute = self._is_closing = False
         self.waited_seconds = self._starved_seconds = 0.0
         self.on_starved: Callable[[float], None] = lambda seconds: None
         self._leading: LeaderState | None = None
@@ -67,6 +79,7 @@ class Sequencer:
         self._thread: CommandThread[Batch] = CommandThread()
         self._slow: asyncio.Task[None] | None = None
         """Waits for a batch that takes long."""
+        self._watch: CommandWatch | None = None
         self._batch: list[bytes] = []
         """What has been run, but not logged yet. It replaces the first of the held commands."""
         self._fragments: Iterator[bytes] = iter(())
@@ -86,6 +99,16 @@ class Sequencer:
     def is_behind(self) -> bool:
         """Whether this leader has yet to apply its latest batch, or the entries of earlier terms."""
         return self._raft.applied_index < self._batch_end
+
+    @property
+    def is_migrating(self) -> bool:
+        """Whether this leader runs an upgrade, or has yet to log or apply it."""
+        return self.executor.is_upgrading and bool(self._slow or self._batch or self.is_behind)
+
+    def long_command(self) -> tuple[str, float]:
+        """Return the name and the seconds of a command that makes this member unhealthy, or "" and 0."""
+        seconds = self._watch.seconds if self._watch is not None and self.executor.is_in_command else 0.0
+        return (self.executor.running, seconds) if seconds >= UNHEALTHY_SECONDS else ("", 0.0)
 
     @property
     def _is_sound(self) -> bool:
@@ -207,19 +230,61 @@ class Sequencer:
             self._batch, self._fragments = batch.commands, iter(batch.fragments)
 
     async def _finish_slowly(self) -> None:
-        began, patience = self._host.clock(), _WARNING_SECONDS
+        self._watch = watch = CommandWatch(
+            self._thread, self.executor, self._host.clock, self._command_timeout
+        )
         try:
-            while not await self._take_turns(self._host.clock() - began):
-                if self._host.clock() - began > patience:
-                    text = "%s has run for %g s, and other commands wait for it\n%s"
-                    _log.warning(text, self.executor.running, patience, self._thread.stack())
-                    patience *= 4
+            if not await self._wait_for_batch(watch):
+                return self._leave_batch_behind()
             self._take_batch()
             self._note_starvation(self._thread.starved_seconds())
+        except Interrupted:  # It has hit Oarlock's own code, so the state of the database is unknown.
+            return self._leave_batch_behind()
         except Exception as error:
             self._host.fail(error)
-        self._slow = None
+        self._slow = self._watch = None
         self._applier.unpause()
+
+    async def _wait_for_batch(self, watch: CommandWatch) -> bool:
+        """Return True once the batch has ended, or False if it has to end, and cannot be interrupted."""
+        while not await self._take_turns(watch.seconds):
+            if watch.is_ending:
+                if not watch.insist():
+                    return False
+            elif self._is_closing:
+                watch.end()
+            elif watch.is_overdue(self._delays_others):
+                self._fail_command(watch)
+            else:
+                watch.warn_if_due()
+        return True
+
+    def _delays_others(self) -> bool:
+        if self.executor.should_stop:
+            return True  # The batch was abandoned, and this member can apply nothing until it ends.
+        return self.executor.delays_others(command[TAG_BYTES:] for command, _ in self._held)
+
+    def _fail_command(self, watch: CommandWatch) -> None:
+        """Log the failure at once, so that no other leader runs the command, even if this member stops."""
+        error = watch.overdue_error()
+        if not self.executor.should_stop:
+            self._batch, self._fragments = self.executor.batch_with_failure(error, watch.seconds), iter(())
+            if not self._batch:
+                return  # The command has just ended.
+            self._host.wake()
+        _log.error("%s", error)
+        watch.end()
+
+    def _leave_batch_behind(self) -> None:
+        """Stop the member. Its applier stays paused, because the thread still has the database."""
+        why = (
+            f"{self.executor.running} cannot be interrupted, and has changed nothing: give a timeout to "
+            "whatever it waits for, and restart this member"
+        )
+        _log.error("%s\n%s", why, self._thread.stack())
+        self.executor.abandon(why)
+        if not self._is_closing:
+            self._leave(OarlockError(why))
 
     async def _take_turns(self, elapsed: float) -> bool:
         """Let the event loop run, and then wait for the batch. Return whether that has ended."""
@@ -230,7 +295,7 @@ class Sequencer:
 
     def _note_starvation(self, seconds: float) -> None:
         self._starved_seconds = self._starved_seconds + seconds if seconds else 0.0
-        if self._starved_seconds >= _WARNING_SECONDS:
+        if self._starved_seconds >= WARNING_SECONDS:
             self.on_starved(self._starved_seconds)
             self._starved_seconds = 0.0
 
@@ -258,7 +323,8 @@ class Sequencer:
             leading.awaited_by(sender, self._raft.log.last_index)
 
     async def close(self) -> None:
-        """Interrupt the running command at its next statements, and wait for its end."""
+        """End the running command, and wait for that, unless it cannot be interrupted."""
+        self._is_closing = True
         self._abandon_batch()
         if self._slow is not None:
             await asyncio.wait([self._slow])

@@ -36,7 +36,11 @@ load."""
 
 
 class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits on the pending requests of one member, above which requests fail with `Busy`."""
+    """Limits on the requests of one member. Above those on pending requests, requests fail with `Busy`.
+
+    Raises:
+        UsageError: `command_timeout` is not positive.
+    """
 
     proposals_max: int = 20_000
     """Number of pending commands."""
@@ -54,6 +58,15 @@ class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):
     """
     request_timeout: float = 5.0
     """Default timeout of a request, in seconds."""
+    command_timeout: float = 600.0
+    """For how many seconds a command on SQLite may keep others waiting. It is then undone, and fails.
+
+    If it cannot be interrupted, its member stops. Upgrades have no limit.
+    """
+
+    def __post_init__(self) -> None:
+        if not self.command_timeout > 0:
+            raise UsageError(f"limits: command_timeout must be positive, not {self.command_timeout}")
 
 
 # compat-peer: 0.5. Its shared member cannot decode `fork=None`, so defaults are omitted.

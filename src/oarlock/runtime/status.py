@@ -283,6 +283,9 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """None unless the cluster or one of its members has a build."""
     backups: BackupStatus | None = None
     """None unless this member has scheduled backups."""
+    long_command: str = ""
+    """A command on SQLite that has run on this member for 30 seconds or more, and is still running."""
+    long_command_seconds: float = 0.0
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):

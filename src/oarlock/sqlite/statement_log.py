@@ -77,6 +77,9 @@ class SqliteLog:
                 why = f"{type(error).__name__}: {text_of(error)}"
                 raise IncompatibleCode(f"the upgrade {name} has failed: {why}") from error
 
+    def abandon(self, why: str) -> None:
+        self._store.copy.abandon(why)
+
     # ---- On every member
 
     def add_fragment(self, offset: int, data: bytes, term: int) -> None:

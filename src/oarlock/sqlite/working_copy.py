@@ -85,7 +85,7 @@ class WorkingCopy:
         self.writing, self._reading = threading.Lock(), threading.RLock()
         self._writing_thread: int | None = None
         self._reading_thread: int | None = None
-        self._is_batch = self._may_share = self._is_reset = False
+        self._is_batch = self._may_share = self._is_reset = self._is_abandoned = False
         self._epilogues = Epilogues([])
         self._deferred_keys: DeferredKeys | None = None
         with ExitStack() as opened:
@@ -150,10 +150,16 @@ class WorkingCopy:
     def reverse_unordered_rows(self) -> None:
         self.writer.reverses_rows = True
 
+    def abandon(self, why: str) -> None:
+        """Leave this copy to a thread that keeps the writer. It is deleted once that thread has ended."""
+        self.writer.failure, self._is_abandoned = self.failure or DiskFailure(why), True
+
     def close(self, *, deletes: bool = True) -> None:
         if not deletes:
             self._deletion.pop_all()
         self._stop_slow_queries()
+        if self._is_abandoned:
+            return
         if self._writing_thread is not None:
             self.writer.failure = DiskFailure(f"{self.path}: the database was closed during a migration")
             self.writer.raw.interrupt()

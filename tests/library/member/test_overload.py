@@ -205,3 +205,14 @@ def test_a_call_that_its_session_refuses_lets_other_tasks_run(run):
         await asyncio.gather(*calls, return_exceptions=True)
 
     run(scenario)
+
+
+@pytest.mark.parametrize("in_session", [False, True])
+def test_slow_commands_at_the_start_of_a_burst_get_no_quick_ones_refused(run, in_session):
+    async def scenario(replica):
+        caller = await replica.session() if in_session else replica
+        costs = [0.1] * 40 + [0.0] * 500
+        await asyncio.gather(*(caller.submit(Kitchen.cook, *each) for each in enumerate(costs)))
+        assert replica.machine.cooked == [*range(540)]
+
+    run(scenario)

@@ -68,6 +68,28 @@ def stack_of(ident: int) -> str:
     return "".join(traceback.format_stack(frame, _FRAMES_MAX) if frame else ()).rstrip()
 
 
+def application_stack_of(ident: int) -> str:
+    """Like `stack_of`, without Oarlock's frames. A long stack loses its middle instead of its start."""
+    frame = sys._current_frames().get(ident)
+    frames = [
+        (each, line)
+        for each, line in (traceback.walk_stack(frame) if frame else ())
+        if str(each.f_globals.get("__name__")).partition(".")[0] not in ("oarlock", "threading")
+    ]
+    lines = traceback.StackSummary.extract(reversed(frames)).format()
+    if len(lines) > _FRAMES_MAX:
+        lines[_FRAMES_MAX // 2 : -_FRAMES_MAX // 2] = ["  …\n"]
+    return "".join(lines).rstrip()
+
+
+def raise_in_thread(ident: int, kind: type[BaseException]) -> None:
+    """Raise an exception in a native thread, as soon as that runs Python code. Some builds cannot."""
+    with suppress(ImportError, AttributeError):
+        import ctypes
+
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(ident), ctypes.py_object(kind))
+
+
 def messenger() -> Messenger:
     """Return a function with which other threads can wake the current thread or greenlet."""
     if not has_greenlets():

@@ -106,6 +106,8 @@ class Admission:
     def enter(self, ticket: Ticket, catch_up: Callable[[], Awaitable[None]] | None = None) -> None:
         """Propose a command, forward it, or put it in line. Raises if it is refused at once."""
         retries = self._proposer.retries
+        if ticket.is_retry:
+            retries.note_retry(ticket.call)
         if (ticket.call.session, ticket.call.serial) not in retries.overdue:
             return self._enter(ticket, catch_up)
         with retries.racing(ticket):
@@ -127,7 +129,7 @@ class Admission:
         elif self.is_open and self._needs_probe(ticket):
             self._check(ticket)  # The probes of a line run side by side.
         self._keep_alive(call.session)
-        self._check_limits(ticket)
+        self._runtime.check_pending(self.waiting, self._waiting_bytes)
         self._line_up(ticket)
 
     def _keep_alive(self, session: int) -> None:
@@ -135,14 +137,6 @@ class Admission:
         if self.is_open and session not in self._renewing and self._machine.is_session_aging(session):
             self._renewing.add(session)
             self._runtime.propose(encode_keep_alive(session), lambda *_: self._renewing.discard(session))
-
-    def _check_limits(self, ticket: Ticket) -> None:
-        """Raise `Busy` if too many commands wait, or if this one would wait for too long."""
-        self._runtime.check_pending(self.waiting, self._waiting_bytes)
-        line = self._lines.get(ticket.caller) or [ticket]
-        if self._lines and line[0].obstacle == _FULL and self._runtime.leader_id:
-            # The lines take turns, so the others delay this command by an unknown amount, perhaps not at all.
-            self._overload.check(len(line), ticket.timeout, ticket.timeout)
 
     def _try(self, ticket: Ticket, timeout: float) -> bool:
         """Send a command on its way, or note its obstacle and return False. Raises if it is refused."""
@@ -302,6 +296,7 @@ class Admission:
         if obstacle == _STARTING:
             obstacle = why_still_starting(self._runtime)
         why = (router and router.obstacle()) or ("" if obstacle in (_CLOSED, _FULL) else obstacle)
+        why = why or self._runtime.explain_wait()
         self._leave(ticket, refusal() if is_overloaded else RequestTimeout(ticket.timeout, False, why))
 
     def _start_errand(self, ticket: Ticket) -> None:
@@ -354,7 +349,7 @@ class Admission:
             return False
         left = ticket.deadline - self._loop.time()
         if self._overload.has_room() and not ticket.is_urgent:
-            self._overload.check(0, ticket.timeout, left)
+            self._overload.check(ticket.timeout, left)
         # Only commands with equal timeouts share a bundle.
         if not self._try(ticket, max(round(left, 2), 0.001)):
             self._start_errand(ticket)

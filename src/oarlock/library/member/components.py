@@ -27,7 +27,7 @@ from oarlock.machine import Command, MachineAdapter
 from oarlock.runtime.peer_table import PeerTable
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.runtime import Runtime
-from oarlock.runtime.status import BackupStatus
+from oarlock.runtime.status import BackupStatus, MachineStatus
 
 
 class Components:
@@ -142,9 +142,7 @@ class Components:
         )
         self.builds = builds = Deployment(machine, frontend, table, rollout, safeguards.repair)
         # The runtime is older than everything above, so it cannot get these two as arguments.
-        runtime.machine_status = lambda: replace(
-            safeguards.status(), build=builds.status(), backups=self.backup_status()
-        )
+        runtime.machine_status = partial(self._status, runtime)
         runtime.is_watched = frontend.is_watched
 
         safeguards.spawn(parts, table.run)
@@ -156,6 +154,16 @@ class Components:
         if self._serving is not None:
             self.service = RemoteService(frontend, self._serving, admin, self._data_dir)
             safeguards.spawn(parts, self.service.run)
+
+    def _status(self, runtime: Runtime) -> MachineStatus:
+        name, seconds = ("", 0.0) if runtime.sequencer is None else runtime.sequencer.long_command()
+        return replace(
+            self.safeguards.status(),
+            build=self.builds.status(),
+            backups=self.backup_status(),
+            long_command=name,
+            long_command_seconds=seconds,
+        )
 
 
 def _age_of(runtime: Runtime, command: Command) -> float | None:

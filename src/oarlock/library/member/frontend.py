@@ -12,6 +12,7 @@ from oarlock.errors import RequestError, RequestTimeout, Stopped
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import QueryCall
 from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.exactly_once import retrying
 from oarlock.library.member.admission import Admission
 from oarlock.library.member.builds.router import Router
 from oarlock.library.member.disk_limit import DiskLimit
@@ -162,5 +163,7 @@ class Frontend:
     async def send(self, call: Call, data: bytes, timeout: float, patience: float = 0.0) -> bytes:
         """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
         reply = AwaitedReply()
-        self.admission.enter(Ticket(call, data, max(timeout, patience), reply, attempt=timeout))
+        self.admission.enter(
+            Ticket(call, data, max(timeout, patience), reply, attempt=timeout, is_retry=retrying.get())
+        )
         return cast(bytes, await reply.outcome())

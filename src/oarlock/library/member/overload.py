@@ -1,6 +1,7 @@
-"""`Overload`: tells from the pace of the lines whether a command can be answered in time.
+"""`Overload`: refuses the commands that have waited for too long for room in the window.
 
-It only judges once commands have waited for a while, so a burst or one slow command causes no refusal.
+It only looks at the time that a command has left. A forecast would refuse bursts that fit into their
+timeouts, because the next commands may be much quicker than the last.
 
 The fastest member would set the pace, and leave the others ever further behind, with their callers' leases.
 So a member that lags says so, and those that are refusing commands give it time to catch up.
@@ -10,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import deque
 
 import msgspec
 
@@ -21,10 +21,10 @@ from oarlock.raft import NodeId
 from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.runtime import Runtime
 
-_PERIOD_SECONDS, _PERIOD_COMMANDS = 0.2, 4
-"""A measurement lasts at least this long, and for this many commands."""
-_MARGIN = 1.5
-"""A logged command that times out leaves its caller in doubt, so its time in the log is overestimated."""
+_LAST_SHARE, _LAST_SECONDS_MAX = 0.05, 1.0
+"""A command needs this much of its timeout for the log, where a timeout would leave its caller in doubt."""
+_MOVING_SECONDS = 0.4
+"""The lines must have moved for this long. A wait for a leader, or for one slow command, is no overload."""
 _STANDING_SECONDS, _STANDING_SHARE = 2.0, 0.2
 """For this long after a refusal, commands may wait for only this share of their timeout. A longer line would
 serve no more callers, and would make all of them wait."""
@@ -40,23 +40,19 @@ class Lagging(msgspec.Struct, frozen=True, tag="lagging"):
 
 
 class Overload:
-    """How fast one member takes the commands that wait for room in its window."""
+    """Decides which of the commands that wait for room in one member's window are refused."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime, self._clock = runtime, asyncio.get_running_loop().time
         self._reported_at = self._yields_until = self._may_yield_at = -math.inf
         subscribe(runtime, Lagging, self._yield)
-        self._intervals: deque[float] = deque(maxlen=3)
-        """The seconds from one command to the next, in each of the latest measurements."""
-        self._began: float | None = None
-        self._count, self._lag = 0, 0.0
-        self._peaks = deque([0], maxlen=2)
-        """The most pending commands in the last measurement, and in this one. A leader that runs commands
-        answers a whole batch at once, so few may be pending although the next one takes as long."""
+        self._lag = 0.0
+        self._moving_since = math.inf
+        """When a command has first left the present lines."""
         self._refused_at, self._refused_timeout = -math.inf, 0.0
 
     def has_room(self) -> bool:
-        return self._runtime.has_room() and not (self._intervals and self._clock() < self._yields_until)
+        return self._runtime.has_room() and self._clock() >= self._yields_until
 
     def report_lag(self, seconds: float) -> None:
         self._lag = seconds
@@ -76,35 +72,25 @@ class Overload:
             self._yields_until, self._may_yield_at = now + seconds, now + 2 * seconds
 
     def note_departure(self) -> None:
-        now = self._clock()
-        self._count += 1
-        self._peaks[-1] = max(self._peaks[-1], self._runtime.pending)
-        if self._began is None:
-            self._began, self._count = now, 0
-        elif self._count >= _PERIOD_COMMANDS and now >= self._began + _PERIOD_SECONDS:
-            self._intervals.append((now - self._began) / self._count)
-            self._peaks.append(0)
-            self._began, self._count = now, 0
+        self._moving_since = min(self._moving_since, self._clock())
 
     def begin(self) -> None:
-        """Note that commands wait again. Earlier measurements only count if the overload just paused."""
-        self._began = None
-        if self._clock() >= self._refused_at + _STANDING_SECONDS:
-            self._intervals.clear()
+        """Note that commands wait again."""
+        self._moving_since = math.inf
 
-    def check(self, waiting: int, timeout: float, left: float) -> None:
-        """Raise `Busy` unless a command behind so many others can be answered in its remaining time."""
-        if len(self._intervals) < 2:
-            return
-        now, pending = self._clock(), max(self._runtime.pending + 1, *self._peaks)
-        wait, usual = waiting * min(self._intervals), sorted(self._intervals)[-2]
+    def check(self, timeout: float, left: float) -> None:
+        """Raise `Busy` if the first command of a line has waited for too long."""
+        now = self._clock()
         # The refusal of an impatient caller says nothing about one with a much longer timeout.
-        is_standing = now < self._refused_at + _STANDING_SECONDS and timeout < 1.5 * self._refused_timeout
-        if left > timeout / 2 and not is_standing:
-            return  # The commands ahead may be quicker than the last, so the first refusal needs a long wait.
-        is_too_late = wait + _MARGIN * pending * usual > left
-        if is_too_late or (is_standing and waiting * usual > _STANDING_SHARE * timeout):
-            self._refused_at, self._refused_timeout = now, self._refused_timeout if is_standing else timeout
+        if now < self._refused_at + _STANDING_SECONDS and timeout < 1.5 * self._refused_timeout:
+            if timeout - left > _STANDING_SHARE * timeout:
+                self._refused_at = now
+                raise refusal()
+        elif (
+            left < min(_LAST_SHARE * timeout, _LAST_SECONDS_MAX)
+            and now > self._moving_since + _MOVING_SECONDS
+        ):
+            self._refused_at, self._refused_timeout = now, timeout
             raise refusal()
 
 

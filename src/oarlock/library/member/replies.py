@@ -46,6 +46,8 @@ class Ticket(msgspec.Struct, eq=False):
     """Is set if the caller takes its result as an object."""
     attempt: float = math.inf
     """For how many seconds of its timeout it may be in flight, before its session sends it again."""
+    is_retry: bool = False
+    """Whether its session has made an earlier attempt, which may have been lost."""
     number: int = 0
     deadline: float = 0.0
     obstacle: str = ""

@@ -7,6 +7,9 @@ is answered from the session's cached outcome.
 
 The first attempt may also be waiting behind slow commands, which looks no different from its loss. Then the
 retry takes its turn, and its caller gets the outcome of whichever attempt is applied first.
+
+A member sends a first attempt to the next leader if it is lost with its leader, which keeps the order. Any
+further loss goes back to the session, which pauses: see `oarlock.runtime.lost_commands`.
 """
 
 from __future__ import annotations
@@ -61,7 +64,19 @@ class Retries:
         self._runtime = runtime
         self._machine = machine
         self.overdue: dict[tuple[int, int], Term] = {}
-        runtime.on_overdue = self._note_overdue
+        self._retried: dict[tuple[int, int], None] = {}
+        """The latest commands that have arrived as retries."""
+        runtime.on_overdue, runtime.is_left_to_caller = self._note_overdue, self._is_left_to_session
+
+    def note_retry(self, call: Call) -> None:
+        self._retried[call.session, call.serial] = None
+        if len(self._retried) > self._runtime.limits.proposals_max:
+            del self._retried[next(iter(self._retried))]
+
+    def _is_left_to_session(self, call: object, losses: int) -> bool:
+        if not (isinstance(call, Call) and call.serial):
+            return False
+        return losses > 1 or (call.session, call.serial) in self._retried
 
     def _note_overdue(self, call: object, term: Term) -> None:
         if isinstance(call, Call) and call.serial:

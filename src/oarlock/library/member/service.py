@@ -148,6 +148,7 @@ class Service(Acceptor):
         ticket = Ticket(
             call, request.call, timeout, pending, connection, self.forwards, connection.has_same_code
         )
+        ticket.is_retry = request.is_retry
         if request.patience > timeout:  # A second attempt would lose its place in line.
             ticket.timeout, ticket.attempt = min(request.patience, _TIMEOUT_MAX), timeout
         is_behind = self._machine.applied_index < request.after

@@ -63,6 +63,9 @@ class StatementLog(Protocol):
     def record_upgrades(self, upgrades: Upgrades, should_stop: Callable[[], bool]) -> Effects:
         """Record upgrades as one transaction, and undo them. Raises `IncompatibleCode` if one fails."""
 
+    def abandon(self, why: str) -> None:
+        """Leave the database to a draft that does not end. Nothing uses it afterwards, or waits for it."""
+
     def add_fragment(self, offset: int, data: bytes, term: int) -> None: ...
 
     def replay(self, entry: Executed, index: int) -> bytes:

@@ -61,6 +61,16 @@ class Batch(msgspec.Struct):
     """These have to be logged first."""
 
 
+class _Current(msgspec.Struct):
+    """The command that is running, and its place in the batch."""
+
+    batch: Batch
+    place: int
+    call: Call
+    data: bytes
+    time: int
+
+
 class _UnusableResult(Exception):
     """Undoes a command whose result its caller could not get. Its argument is the outcome to log."""
 
@@ -75,6 +85,7 @@ class Executor:
         misreading: Returns why the class of a member could not read a command's result, or "".
         should_stop: Is set from another thread once the running batch is no longer wanted.
         running: The name of the latest command that has begun.
+        is_upgrading: Whether the latest batch is a switch to another version.
         logged_seconds: How long the leaders have taken for the commands that this member has applied.
     """
 
@@ -85,7 +96,8 @@ class Executor:
         self.is_fit: Callable[[], bool] = lambda: True
         self.on_failed_upgrade: Callable[[IncompatibleCode], None] = lambda error: None
         self.misreading: Callable[[int, str, bytes], str] = lambda member, name, result: ""
-        self.should_stop = False
+        self.should_stop = self.is_upgrading = False
+        self._current: _Current | None = None
         self.running = self._failure = ""
         self._failed_on, self._retry_at = 0, -math.inf
         self.logged_seconds = 0.0
@@ -129,7 +141,8 @@ class Executor:
         adapter, first = self._adapter, _call_in(commands[0])
         time = max(time, adapter.sessions.now)
         adapter.causes.forget()
-        if first.name == SWITCH and self._is_runnable(first):
+        self.is_upgrading = first.name == SWITCH and self._is_runnable(first)
+        if self.is_upgrading:
             return self._alone(Subject.UPGRADES, commands[0], time, partial(self._switch, number_in(first)))
         if first.name == ENABLE and self.is_founding and number_in(first) >= Since.STATEMENTS:
             return self._alone(Subject.SCHEMA, commands[0], time, self._log.record_schema)
@@ -162,7 +175,11 @@ class Executor:
             if call.name in _CHANGE_THE_RULES:
                 break
             if self._is_runnable(call) and _is_first_attempt(sessions, call):
-                effects, outcome = isolated(self._run, draft, call, data, sender)
+                self._current = _Current(batch, len(batch.commands), call, data, time)
+                try:
+                    effects, outcome = isolated(self._run, draft, call, data, sender)
+                finally:
+                    self._current = None
                 began, now = now, self.clock()
                 _add(batch, Subject.COMMAND, data, time, effects, now - began, self.signatures.of(call))
                 if call.session:
@@ -178,7 +195,7 @@ class Executor:
     def _run(
         self, draft: Draft, call: Call, data: bytes, sender: int | None
     ) -> tuple[Effects | Failed, Outcome]:
-        adapter, result = self._adapter, b""
+        adapter, result, self.running = self._adapter, b"", call.name
         try:
             if adapter.commands.declared.retired:
                 adapter.commands.check_retired(call.name, adapter.version)
@@ -205,6 +222,42 @@ class Executor:
             return error.args[0], _FAILURE
         except BaseException as error:  # Even `sys.exit` only fails this call.
             return adapter.causes.describe(error), _FAILURE
+
+    # ---- A command that takes too long, as another thread sees it
+
+    @property
+    def is_in_command(self) -> bool:
+        return self._current is not None
+
+    def delays_others(self, waiting: Iterable[bytes]) -> bool:
+        """Whether anybody else waits for the running command, given all calls from the start of its batch.
+
+        Its own retries do not count, nor does the end of a session, which its caller may have given up.
+        """
+        if (current := self._current) is None:
+            return False
+        own = current.call.session, current.call.serial
+        for place, call in enumerate(map(_call_in, waiting)):
+            is_own = place == current.place or (call.session and (call.session, call.serial) == own)
+            if not is_own and call.name not in (CLOSE, KEEP_ALIVE):
+                return True
+        return False
+
+    def batch_with_failure(self, error: Exception, seconds: float) -> list[bytes]:
+        """Return what to log instead of the running batch: its finished commands, and a failure.
+
+        This needs nothing from the command, which may never return. Its draft is never committed anyway.
+        """
+        if (current := self._current) is None:
+            return []
+        batch = Batch(current.batch.commands[: current.place])
+        failed, signature = self._adapter.causes.describe(error), self.signatures.of(current.call)
+        _add(batch, Subject.COMMAND, current.data, current.time, failed, seconds, signature)
+        return batch.commands
+
+    def abandon(self, why: str) -> None:
+        """Give the database up, because the running batch cannot be ended."""
+        self._log.abandon(why)
 
     # ---- Upgrades
 

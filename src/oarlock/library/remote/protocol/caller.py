@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Generic, Protocol, TypeVar
 
 import msgspec
@@ -12,7 +11,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import CommandFailed, OutcomeUnknown, RequestTimeout, SessionExpired, Stopped
 from oarlock.library.access import CLOSED
-from oarlock.library.exactly_once import timeout_of
+from oarlock.library.exactly_once import retrying, timeout_of
 from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.messages import (
     HEARTBEAT_SECONDS,
@@ -269,12 +268,12 @@ class Caller(ABC, Generic[C, S]):
         self, command: bytes, timeout: float, patience: float = 0.0, overtime: float = 0.0
     ) -> Awaitable[bytes]:
         """Send a command once, and return the encoded result. For the arguments, see `ask`."""
-        return self.ask(
-            lambda left: Submit(command, left, self.seen.index, max(patience - (timeout - left), 0.0)),
-            timeout,
-            patience=patience,
-            overtime=overtime,
-        )
+        is_retry = retrying.get()
+
+        def request(left: float) -> Submit:
+            return Submit(command, left, self.seen.index, max(patience - (timeout - left), 0.0), is_retry)
+
+        return self.ask(request, timeout, patience=patience, overtime=overtime)
 
     async def send_in_session(
         self, command: bytes, timeout: float, patience: float = 0.0, overtime: float = 0.0
@@ -335,13 +334,19 @@ class Caller(ABC, Generic[C, S]):
 
     async def open_session(self, timeout: float, deadline: float) -> S:
         """Open a new session. Raises `RequestTimeout` at the deadline."""
+        why = ""
         while (left := deadline - self.time()) > 0:
-            with suppress(OutcomeUnknown, RequestTimeout):  # An unused session expires.
+            try:
                 opened = await self.send(encode_open(round(SESSION_SECONDS * 1000)), left)
-                session = self._use_session(msgspec.msgpack.decode(opened, type=int), timeout)
-                self.session, self.confirmed_at = session, self.elapsed()
-                return session
-        raise self._no_session(timeout)
+            except OutcomeUnknown:
+                continue  # An unused session expires.
+            except RequestTimeout as error:
+                why = error._why or why
+                continue
+            session = self._use_session(msgspec.msgpack.decode(opened, type=int), timeout)
+            self.session, self.confirmed_at = session, self.elapsed()
+            return session
+        raise RequestTimeout(timeout, False, why) if why and self.is_connected else self._no_session(timeout)
 
     def _no_session(self, timeout: float) -> RequestTimeout:
         return RequestTimeout(timeout, False, self.outage() if self.is_connected else self.obstacle())

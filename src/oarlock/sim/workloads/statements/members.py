@@ -26,14 +26,11 @@ from oarlock.machine.executed.entries import (
     decode_executed,
     decode_fragment,
 )
-from oarlock.machine.executed.executor import Batch, Executor
+from oarlock.machine.executed.executor import Batch
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import NewerVersion
-from oarlock.raft import Raft
 from oarlock.runtime import runtime, sequencer
-from oarlock.runtime.applier import Applier
-from oarlock.runtime.settings import Host
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.world import World
 from oarlock.sim.workloads.builds.members import BuildMember, BuildMembers
@@ -127,10 +124,8 @@ class LedgerMembers(BuildMembers):
                 stack.enter_context(patch.object(owner, name, value))
             yield
 
-    def _make_sequencer(
-        self, raft: Raft, host: Host, applier: Applier, executor: Executor
-    ) -> VirtualSequencer:
-        return VirtualSequencer(raft, host, applier, executor, self.process_on(running_host()).thread)
+    def _make_sequencer(self, *arguments: Any) -> VirtualSequencer:
+        return VirtualSequencer(*arguments, thread=self.process_on(running_host()).thread)
 
     def make_process(self, machine: StateMachine, build: str) -> BuildMember:
         return LedgerMember(machine, build, self)

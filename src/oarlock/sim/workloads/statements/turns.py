@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from typing import Any
 
-from oarlock.machine.executed.executor import Batch, Executor
-from oarlock.raft import Raft
-from oarlock.runtime.applier import Applier
+from oarlock.machine.executed.executor import Batch
 from oarlock.runtime.command_thread import CommandThread
 from oarlock.runtime.sequencer import Sequencer
-from oarlock.runtime.settings import Host
 
 _current = threading.local()
 
@@ -79,10 +77,8 @@ class VirtualThread(CommandThread[Batch]):
 class VirtualSequencer(Sequencer):
     """Does not block for a sleeping command, because virtual time would stand still meanwhile."""
 
-    def __init__(
-        self, raft: Raft, host: Host, applier: Applier, executor: Executor, thread: VirtualThread
-    ) -> None:
-        super().__init__(raft, host, applier, executor)
+    def __init__(self, *arguments: Any, thread: VirtualThread) -> None:
+        super().__init__(*arguments)
         self._thread = thread
 
     def _wait(self, seconds: float) -> bool:

@@ -1,0 +1,24 @@
+"""How soon a command is sent again after it was lost with its leader.
+
+A command can end the process that runs it, and would then end one leader after the other. Its caller cannot
+tell whose command it was, so it keeps trying until its timeout, but ever more slowly.
+"""
+
+from __future__ import annotations
+
+from oarlock.errors import Busy
+
+_FIRST_SHARE, _FIRST_SECONDS_MAX = 1 / 16, 2.0
+"""The first pause is this share of the timeout, so a call with a short timeout gets its retries, too."""
+
+
+def pause_after(losses: int, timeout: float) -> float:
+    """Return the seconds to wait after so many lost attempts. A single one is an ordinary failover."""
+    return 0.0 if losses < 2 else min(_FIRST_SHARE * timeout, _FIRST_SECONDS_MAX) * 2.0 ** (losses - 2)
+
+
+def lost_error(losses: int) -> Busy:
+    """Return the answer for a session, which counts the losses because it outlives its member."""
+    error = Busy("the leader was lost before it had committed the command: retry later")
+    error._losses = losses
+    return error

@@ -1,0 +1,187 @@
+"""A command on SQLite that does not end is reported, and ended once it has kept others waiting."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock.monitoring.doctor import diagnose
+from oarlock.monitoring.metrics import member_metrics
+from oarlock.monitoring.pages import StatusPages
+from oarlock.runtime import command_watch, sequencer
+from tests.polling import PATIENCE, until
+from tests.sqlite.cluster import Cluster
+from tests.sqlite.test_leaders import by_role, runtime_of
+
+pytestmark = pytest.mark.slow
+
+LIMITS = oarlock.RuntimeLimits(command_timeout=0.2)
+CYCLE = "with recursive up (id) as (select 1 union all select id from up) select count(*) from up"
+runs: list[str] = []
+may_end = threading.Event()
+
+
+class Shop(oarlock.SqliteMachine):
+    schema = "create table orders (note text)"
+
+    @oarlock.command
+    def order(self, note: str) -> None:
+        self.db.execute("insert into orders values (?)", (note,))
+
+    @oarlock.command
+    def hang(self, how: str) -> None:
+        self.order(how)
+        runs.append(how)
+        if how == "sql":
+            with suppress(BaseException):
+                self.db.execute(CYCLE).fetchall()
+        elif how == "python":
+            while not may_end.is_set():
+                with suppress(Exception):
+                    time.sleep(0.01)
+        else:
+            assert may_end.wait(2 * PATIENCE)
+
+    @oarlock.query
+    def notes(self) -> list[str]:
+        return [note for (note,) in self.db.execute("select note from orders order by rowid")]
+
+
+class MigratedShop(Shop, version=2):
+    @oarlock.upgrade(to=2)
+    def wait(self) -> None:
+        self.hang("upgrade")
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
+    monkeypatch.setattr(command_watch, "_INTERRUPT_SECONDS", 0.2)
+    runs.clear()
+    may_end.clear()
+    async with AsyncExitStack() as stack:
+        yield Cluster(tmp_path, stack)
+        may_end.set()
+
+
+@pytest.fixture
+def gives_up_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command_watch, "GIVE_UP_SECONDS", 1.0)
+
+
+async def until_it_has_run_for(replica: Any, seconds: float) -> None:
+    await until(lambda: (watch := runtime_of(replica).sequencer._watch) and watch.seconds > seconds)
+
+
+@pytest.mark.parametrize("how", ["sql", "python"])
+async def test_a_command_that_keeps_others_waiting_is_undone_and_its_batch_goes_on(
+    cluster: Cluster, how: str
+) -> None:
+    replica = await cluster.start(Shop, limits=LIMITS)
+    await replica.wait_for_leader()
+    calls = (Shop.order, "before"), (Shop.hang, how), (Shop.order, "after")
+    before, failure, after = await asyncio.gather(
+        *(replica.submit(*each) for each in calls), return_exceptions=True
+    )
+    assert (before, after, type(failure.__cause__)) == (None, None, TimeoutError)
+    assert all(each in str(failure) for each in ("hang was undone", "command_timeout", "in hang\n"))
+    assert (await replica.query(Shop.notes), runs) == (["before", "after"], [how])
+    assert replica.health()
+
+
+async def test_a_command_for_which_only_its_own_caller_waits_has_no_limit(cluster: Cluster) -> None:
+    replica = await cluster.start(Shop, limits=LIMITS)
+    session = await replica.session()
+    session._request_timeout = 2.2  # This is enough for a retry.
+    with pytest.raises(oarlock.RequestTimeout):
+        await session.submit(Shop.hang, "nightly")
+    await session.close()
+    await until_it_has_run_for(replica, 4.7)
+    may_end.set()
+    await until(lambda: replica.peek(Shop.notes) == ["nightly"])
+    assert runs == ["nightly"]
+
+
+@pytest.mark.usefixtures("gives_up_soon")
+async def test_a_command_that_cannot_be_interrupted_stops_only_one_member(cluster: Cluster) -> None:
+    leader, follower, other = await by_role(
+        await cluster.start_three(Shop, limits=LIMITS, election_timeout=1.0)
+    )
+    hanging = asyncio.ensure_future(follower.submit(Shop.hang, "socket"))
+    await until(lambda: runs)
+    await other.submit(Shop.order, "after")
+    with pytest.raises(oarlock.CommandFailed, match="hang was undone"):
+        await hanging
+    assert "hang cannot be interrupted" in str(await leader.failed)
+    await leader.close()
+    again = await cluster.start(Shop, leader.status().name, "abc")
+    may_end.set()  # The thread that was left behind must not touch the new member's files.
+    await again.submit(Shop.order, "restarted")
+    assert (await again.query(Shop.notes), runs) == (["after", "restarted"], ["socket"])
+
+
+@pytest.mark.usefixtures("gives_up_soon")
+async def test_a_deposed_leader_does_not_wait_for_its_command_for_ever(cluster: Cluster) -> None:
+    leader, *_ = await by_role(await cluster.start_three(Shop, limits=LIMITS, election_timeout=1.0))
+    with pytest.raises(oarlock.RequestTimeout):
+        await leader.within(0.5).submit(Shop.hang, "python")
+    await until(lambda: runs)
+    await runtime_of(leader).transfer_leadership()
+    await leader.submit(Shop.order, "after")
+    assert await leader.query(Shop.notes) == ["after"]
+
+
+@pytest.mark.usefixtures("gives_up_soon")
+@pytest.mark.parametrize("how", ["sql", "python", "socket"])
+async def test_a_stop_does_not_wait_for_the_limit(cluster: Cluster, how: str) -> None:
+    replica = await cluster.start(Shop)
+    await replica.submit(Shop.order, "before")
+    hanging = asyncio.ensure_future(replica.submit(Shop.hang, how))
+    await until(lambda: runs)
+    async with asyncio.timeout(PATIENCE):
+        await replica.close()
+    with pytest.raises(oarlock.Stopped):
+        await hanging
+    assert await (await cluster.start(Shop)).query(Shop.notes) == ["before"]
+
+
+async def test_probes_doctor_and_metrics_name_a_long_command(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sequencer, "UNHEALTHY_SECONDS", 0.1)
+    replica = await cluster.start(Shop)
+    hanging = asyncio.ensure_future(replica.submit(Shop.hang, "socket"))
+    await until(lambda: "the command hang has run" in replica.health().reason)
+    pages, status = StatusPages(runtime_of(replica), {}), replica.status()
+    assert (pages.page("/readyz")[0], pages.page("/livez")[0]) == (503, 200)
+    assert "the command hang has run" in diagnose({"a": status})[0].text
+    [metric] = (each for each in member_metrics(status) if each.name == "oarlock_long_command_seconds")
+    assert [each.labels for each in metric.samples] == [{"command": "hang"}]
+    may_end.set()
+    await hanging
+    assert replica.health()
+
+
+async def test_an_upgrade_has_no_limit_and_waiting_callers_hear_of_it(cluster: Cluster) -> None:
+    old = await cluster.start(Shop)
+    await old.wait_for_leader()
+    await old.close()
+    replica = await cluster.start(MigratedShop, limits=LIMITS)
+    await until(lambda: runs)
+    with pytest.raises(oarlock.RequestTimeout, match="a migration is running"):
+        await replica.within(1.0).submit(Shop.order, "during")
+    may_end.set()
+    await until(lambda: replica.status().machine.version == 2)
+    assert runs == ["upgrade"]
+
+
+def test_the_limit_has_to_be_positive() -> None:
+    with pytest.raises(oarlock.UsageError, match="command_timeout must be positive"):
+        oarlock.RuntimeLimits(command_timeout=0)
