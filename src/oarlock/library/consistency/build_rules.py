@@ -142,6 +142,9 @@ class Report(msgspec.Struct, frozen=True):
     """Whether it has been healthy since its start."""
     is_hasty: bool = True
     """True for Oarlock 0.7, which switches as soon as a build has the majority, and would end a pause."""
+    is_rehearsing: bool = False
+    rehearsed_in: Tenure | None = None
+    """The tenure in which the latest successful rehearsal of its build has begun, on any member."""
 
     @property
     def identity(self) -> Build:
@@ -334,11 +337,24 @@ def _rehearses_first(own: Report, reports: Reports) -> bool:
 
     A healthy member goes first, because an orchestrator restarts the others, which then forget a failure.
     """
+    if any(each.is_rehearsing and _has_same_upgrades(each, own) for each in reports.values()):
+        return False
     able = _having(_reliable(reports), Condition.CURRENT, Condition.STANDING_BY)
     alike = [member for member, each in able.items() if each.identity == own.identity and each.is_unmigrated]
     if not own.tenure.is_paused:  # Without a pause, no snapshot is on its way to those that stand by.
         alike = [member for member in alike if able[member].condition is Condition.CURRENT]
     return bool(alike) and able[min(alike, key=lambda member: (not able[member].was_ready, member))] is own
+
+
+def latest_rehearsal(own: Report, reports: Reports) -> Tenure | None:
+    """Return a member's `Report.rehearsed_in`. The members of a build have equal code and states."""
+    alike = [each for each in reports.values() if _has_same_upgrades(each, own)]
+    tenures = [each.rehearsed_in for each in alike if each.rehearsed_in is not None]
+    return max(tenures, key=lambda tenure: tenure.number, default=None)
+
+
+def _has_same_upgrades(one: Report, other: Report) -> bool:
+    return (one.identity, one.code_version) == (other.identity, other.code_version)
 
 
 def needs_rehearsal(
@@ -438,6 +454,16 @@ def lacks_executor(configuration: Configuration, reports: Reports) -> bool:
 def is_migrating(reports: Reports) -> bool:
     """Whether a member has the state, and could serve after its upgrades."""
     return any(each.is_unmigrated for each in _having(_fit(reports), Condition.CURRENT).values())
+
+
+def is_upgrading(reports: Reports) -> bool:
+    """Whether an upgrade is being rehearsed, or has been, and the build in force has yet to apply it."""
+    tenure = latest_tenure(reports)
+    is_rehearsed_now = any(
+        each.is_unmigrated and is_rehearsed(tenure, each.rehearsed_in)
+        for each in _in_force(_fit(reports), tenure).values()
+    )
+    return is_rehearsed_now or any(each.is_rehearsing for each in reports.values())
 
 
 def needs_state(

@@ -15,6 +15,7 @@ from oarlock.library.member.builds.roster import Roster
 from oarlock.machine.built_in.tenure import Tenure
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.replacement import is_lost_voter
+from oarlock.runtime.rollout import MIGRATING
 from oarlock.runtime.startup import Step
 from oarlock.runtime.status import BuildStatus
 
@@ -171,6 +172,8 @@ class Readiness:
             return setup_problem(self._runtime) or "there is no leader"
         if outage := self.outage():
             return outage
+        if rules.is_upgrading(self._roster.reports):
+            return MIGRATING
         if (due := rules.successor(self._runtime.configuration, tenure, self._roster.reports)) is not None:
             return f"the cluster is switching to {describe(due.name)}"
         if tenure.is_paused:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from oarlock.library.consistency import build_rules as rules
 from oarlock.library.consistency.build_rules import Condition, Report
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.machine.built_in.tenure import Tenure
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
 from oarlock.runtime.peer_table import VALID_SECONDS, PeerTable
@@ -46,12 +47,14 @@ class Roster:
         servers: The members to which calls can be forwarded, possibly including this one.
         was_ready: Whether the member has been healthy. It then stays so during a switch, while calls wait.
         is_stuck: Whether the latest attempt to write a snapshot for another build has failed.
+        rehearsed_in: See `Report.rehearsed_in`.
         on_news: Called with the report of another member, if it has changed.
     """
 
     def __init__(self, table: PeerTable, machine: CheckedMachine, rollout: Rollout) -> None:
         self._rollout = rollout
         self.is_stuck = self.was_ready = False
+        self.rehearsed_in: Tenure | None = None
         self.runtime, self.gate, self._machine = table.runtime, machine.gate, machine
         self._clock = asyncio.get_running_loop().time
         self._started_at = self._clock()
@@ -113,7 +116,9 @@ class Roster:
             reports[member] = each.report
             if each.report.is_hasty and (said := versions.get(member)) is not None:  # compat-peer: 0.7
                 reports[member] = replace(each.report, code_version=said.version)
-        reports[own_id] = replace(self.own, wants=rules.wanted_build(self.runtime.configuration, reports))
+        self.rehearsed_in = rules.latest_rehearsal(self.own, reports)
+        wanted = rules.wanted_build(self.runtime.configuration, reports)
+        reports[own_id] = replace(self.own, wants=wanted, rehearsed_in=self.rehearsed_in)
         self.announcements = {own_id: self._announcement(self.own)} | column.current
         self.servers = rules.best_servers(reports)
         column.describe = self._announcement_to
@@ -139,6 +144,8 @@ class Roster:
             is_stuck=is_due and self.is_stuck,
             was_ready=self.was_ready,
             is_hasty=False,
+            is_rehearsing=gate.is_rehearsing,
+            rehearsed_in=self.rehearsed_in,
         )
 
     def _failure(self) -> str:

@@ -1,7 +1,7 @@
 """`Switch`: logs the tenures, and the upgrade with which the tenure of a new build begins.
 
 1. A majority has another build, so a member pauses the build in force, which writes a snapshot.
-2. The members with the new build load that snapshot, and one of them rehearses the upgrades.
+2. The members with the new build load that snapshot, and one of them rehearses the upgrades for all.
 3. It logs the tenure of its build, and then the upgrade, for which calls wait.
 
 A member that fails at step 2 no longer counts for the majority, and so the build in force resumes. If the
@@ -39,8 +39,6 @@ class Switch:
         self._roster, self._runtime, self._frontend = roster, roster.runtime, frontend
         self._machine, self._adapter, self._gate = machine, machine.adapter, machine.gate
         self._rehearsal = Rehearsal(roster, machine)
-        self._rehearsed_in: Tenure | None = None
-        """The tenure in which this member's latest successful rehearsal has begun."""
 
     def awaits_first_build(self) -> bool:
         """Whether a new cluster has yet to log its build, for which commands wait."""
@@ -61,15 +59,16 @@ class Switch:
             return await self._give_back()
         if own.condition is not Condition.CURRENT or own.tenure != self._gate.tenure:
             return
+        rehearsed_in = self._roster.rehearsed_in
         if not own.tenure.number:
             await self._adopt_builds()
-        elif (tenure := rules.proposal(configuration, own, reports, self._rehearsed_in)) is not None:
+        elif (tenure := rules.proposal(configuration, own, reports, rehearsed_in)) is not None:
             is_due = rules.successor(configuration, own.tenure, reports) is not None
             if not (is_due and not own.tenure.is_paused) or await self._can_hand_over():
                 await self._submit(encode_tenure(tenure))
-        elif rules.needs_rehearsal(configuration, own, reports, self._rehearsed_in):
+        elif rules.needs_rehearsal(configuration, own, reports, rehearsed_in):
             await self._rehearse(own.tenure)
-        elif rules.may_upgrade(configuration, own, reports, self._rehearsed_in):
+        elif rules.may_upgrade(configuration, own, reports, rehearsed_in):
             _log.info("switching to state machine version %d", own.code_version)
             await self._submit(self._gate.stamp(encode_switch(own.code_version)))
 
@@ -116,7 +115,7 @@ class Switch:
         try:
             if not await self._rehearsal.run():
                 return
-            self._rehearsed_in = tenure
+            self._roster.rehearsed_in = tenure
         except IncompatibleCode as error:
             self._gate.failed_upgrade = str(error)
             build = describe(self._gate.own.name)
