@@ -6,7 +6,8 @@ import oarlock
 from oarlock.machine import encode_call, encode_open
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable
-from tests.sqlite.members import Bank, Leader
+from oarlock.machine.versions import encode_switch
+from tests.sqlite.members import Bank, IndexedBank, Leader
 
 
 def test_a_serial_number_that_a_lock_has_used_in_the_same_batch_runs_no_command() -> None:
@@ -34,3 +35,10 @@ def test_a_command_that_is_no_longer_wanted_ends_at_its_next_statement() -> None
     executor.execute([leader.encode(Looping.loop)], 0)
     executor.should_stop = False
     assert (reached, leader.submit(Bank.transfer, "ann", "bob", 1)) == ([0, 1, 2], 1)
+
+
+def test_a_switch_ends_a_batch_so_that_later_commands_see_its_upgrade() -> None:
+    leader = Leader(IndexedBank())
+    transfer = leader.encode(Bank.transfer, "ann", "bob", 1)
+    assert leader.apply(transfer, encode_switch(2), transfer) == [1, 2, 2]
+    assert [row[-1] for row in leader.rows()["audit"]] == [1, 2]
