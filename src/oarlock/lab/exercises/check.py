@@ -91,7 +91,7 @@ def check_small_inputs(learner: Learner, name: str) -> Verdict | None:
         slow = slow or flaw
     if name == "election_timeout":
         slow = slow or _too_little_spread(calls)
-    return slow and Verdict(name, "failed", line=learner.line_of(name), flaw=slow)
+    return None if slow is None else Verdict(name, "failed", line=learner.line_of(name), flaw=slow)
 
 
 def _too_little_spread(timeouts: Sequence[_Asked]) -> Flaw | None:
