@@ -368,8 +368,8 @@ class OutcomeUnknown(RequestError):
 class CommandFailed(RequestError):
     """The state machine raised an exception while it applied the command. Every member sees this failure.
 
-    The exception is the `__cause__`, unless the command was retried. `code` is the same in both cases: "full"
-    if the exception is `Full`.
+    The exception is the `__cause__`, unless a retry has come too late for it. `code` is the same either way:
+    "full" if the exception is `Full`.
     """
 
     _code = "command_failed"

@@ -135,7 +135,7 @@ class Replica(ClusterHandle[M]):
         request_timeout: The timeout in seconds for each request. The default is that of `limits`, which is 5
             unless you change it. Use `within` to override the timeout for individual requests.
         limits: How many requests may wait at this member. At the limit, new requests fail with `Busy` and can
-            be retried later.
+            be retried later. It also says how long a command on SQLite may keep others waiting.
         lease_reads: Let the leader answer queries without contacting a majority each time (section 6.4.1 of
             the Raft dissertation). The correctness of lease reads depends on bounded clock drift: no member's
             clock may run more than 10 % faster or slower than another. All members need the same

@@ -60,7 +60,7 @@ class PeerLink(Link):
         """Follow a `Roster.update`."""
         if not self._has_better_server:
             self._best_at = self.time()
-        # A retry would get the cached outcome of a failed command, which lacks the exception's class.
+        # A retry would get the cached outcome of a failed command, which may lack the exception's class.
         has_drained = not self._commands or self.time() > self._best_at + _DRAIN_SECONDS
         is_gone = self._server not in self._roster.reports
         if self.channel is not None and (is_gone or (self._has_better_server and has_drained)):
