@@ -111,8 +111,8 @@ types: $(READY) ## Check the types of the guides' programs, with mypy and pyrigh
 check: lint types ## Lint, types (of the guides' programs, too), layering.
 	$(BIN)/python -m pytest -q tests/test_architecture.py
 
-package: $(READY) ## Build the wheel, and test it with the newest and with the lowest dependencies.
-	$(BIN)/python scripts/check_package.py
+package: $(READY) ## Build the wheel, and try it with the newest and the lowest dependencies. RELEASE=1 also runs the tests on it.
+	$(BIN)/python scripts/check_package.py $(if $(RELEASE),--full)
 
 images: ## Build the images of deploy/, and run their programs. Needs root, buildah and debootstrap.
 	scripts/check_images.sh

@@ -1,8 +1,10 @@
 """Check the package as users get it: build the wheel, install it outside the checkout, and test it.
 
 There are two lanes. One has the newest dependencies that pip resolves, and the other the lowest that
-pyproject.toml declares. Both run the demo, a growing store, and the tests of `make test` that a dependency
-can affect. The newest also runs the guides' programs with only the two dependencies that a replica needs, and
+pyproject.toml declares. Both run the demo and a growing store. The newest also runs the guides' programs with
+only the two dependencies that a replica needs.
+
+With `--full`, both also run the tests of `make test` that a dependency can affect, and the newest runs
 `benchmarks/cliffs.py`. It leaves out the tests if its versions are those on which `make test` runs anyway.
 """
 
@@ -196,7 +198,7 @@ def run_tests(python: Path) -> None:
     print(run(python, "-m", "pytest", *options, *ignored, cwd=ROOT).splitlines()[-1])
 
 
-def check_newest(wheel: Path, directory: Path) -> None:
+def check_newest(wheel: Path, directory: Path, *, is_full: bool) -> None:
     python, trial = new_environment(directory / "newest"), directory / "trial"
     trial.mkdir()
     install(python, "pytest")
@@ -206,6 +208,8 @@ def check_newest(wheel: Path, directory: Path) -> None:
     run(sys.executable, "-m", "pip", "--python", python, "check", cwd=directory)
     print(run(python.with_name("oarlock"), "version", cwd=directory), end="")
     try_server(python, trial, fast_checksums=IS_OLDEST_PYTHON)
+    if not is_full:
+        return
     print(run(sys.executable, ROOT / "benchmarks/cliffs.py", "--python", python, cwd=directory), end="")
 
     install(python, f"{wheel}[{','.join(EXTRAS)}]")
@@ -215,14 +219,15 @@ def check_newest(wheel: Path, directory: Path) -> None:
         run_tests(python)
 
 
-def check_lowest(wheel: Path, directory: Path) -> None:
+def check_lowest(wheel: Path, directory: Path, *, is_full: bool) -> None:
     if not IS_OLDEST_PYTHON:
         print("The lowest dependencies have wheels only for Python 3.11, so they are not tested here.")
         return
     python = new_environment(directory / "lowest")
     install(python, "--only-binary=:all:", wheel, *lowest_versions())
     try_server(python, directory, fast_checksums=True)
-    run_tests(python)
+    if is_full:
+        run_tests(python)
 
 
 LANES = {"newest": check_newest, "lowest": check_lowest}
@@ -231,6 +236,7 @@ LANES = {"newest": check_newest, "lowest": check_lowest}
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--lane", choices=LANES, help="run only this lane")
+    parser.add_argument("--full", action="store_true", help="also run the tests and the benchmark for cliffs")
     parser.add_argument("--commit", help="build the wheel from this commit instead of the working tree")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
@@ -238,7 +244,7 @@ def main() -> None:
         source = directory / "source"
         wheel = build(export(arguments.commit, source) if arguments.commit else copy_source(source))
         for lane in [arguments.lane] if arguments.lane else LANES:
-            LANES[lane](wheel, directory)
+            LANES[lane](wheel, directory, is_full=arguments.full)
 
 
 if __name__ == "__main__":

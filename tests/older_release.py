@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests import tiers
+from tests.settings import NIGHTLY, RELEASE
 
 RELEASE_0_8 = "58725c99"
 RELEASE_0_7 = "402712c4"
@@ -26,6 +27,8 @@ PEER_RELEASES = (
     pytest.param(RELEASE_0_8, id="0.8"),
 )
 """The releases whose members work with today's, as parameters of a test or a fixture."""
+MIXED_RELEASES = PEER_RELEASES if RELEASE or NIGHTLY else (PEER_RELEASES[0], PEER_RELEASES[-1])
+"""Those that this run tries in mixed clusters. The oldest and the previous one keep CI from growing."""
 RELEASE_0_3 = "10075acc"
 """Its clients work with today's members, but its members are refused."""
 RELEASE_0_2 = "550fb64b"

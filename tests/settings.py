@@ -3,6 +3,7 @@
 - `NIGHTLY=1`: randomized tests run more seeds and rounds. Members start as in production (`fork_server`),
   background clients never slow down (`pace`), and tests run in all shared `setups`.
 - `SEED=n`: randomized tests use new seeds, starting at n, and Hypothesis draws new examples.
+- `RELEASE=1`: mixed clusters run every earlier release, as they do with `NIGHTLY=1` (`.ci/run release`).
 - `TIMED=1`: time limits that depend on the machine are enforced (`make timings`).
 - `CI`: a failed download fails the test instead of skipping it.
 """
@@ -17,6 +18,7 @@ import pytest
 T = TypeVar("T")
 
 NIGHTLY = bool(os.environ.get("NIGHTLY"))
+RELEASE = bool(os.environ.get("RELEASE"))
 TIMED = bool(os.environ.get("TIMED"))
 SEED = int(os.environ["SEED"]) if os.environ.get("SEED") else None
 

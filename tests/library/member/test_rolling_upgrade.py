@@ -20,7 +20,7 @@ from oarlock.ready.files import create, parse_hosts
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.transport.handshake import TOO_OLD
 from tests.library.member import depot
-from tests.older_release import PEER_RELEASES, RELEASE_0_3, RELEASE_0_4, environment_of
+from tests.older_release import MIXED_RELEASES, RELEASE_0_3, RELEASE_0_4, environment_of
 from tests.polling import PATIENCE, comes_true, eventually, until
 from tests.ready.test_member import edit
 
@@ -267,7 +267,7 @@ async def test_a_cluster_of_0_4_at_level_2_is_upgraded_under_load_rolls_back_and
 @pytest.mark.peers
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", [LibraryCluster, ReadyCluster])
-@pytest.mark.parametrize("release", PEER_RELEASES)
+@pytest.mark.parametrize("release", MIXED_RELEASES)
 async def test_a_cluster_at_level_3_is_upgraded_under_load_and_rolls_back(
     release, kind, tmp_path, tmp_path_factory
 ):
