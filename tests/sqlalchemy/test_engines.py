@@ -253,10 +253,35 @@ def test_a_slow_query_is_interrupted_and_then_sees_one_state() -> None:
         assert (pin.read(lambda: names(bind)), names(bind)) == ([], ["a", "b", "c"])
 
 
-def test_the_usual_listener_and_untyped_dates_work() -> None:
+@pytest.mark.parametrize("mode", ["journal_mode=WAL", "main.journal_mode = 'off';", "JOURNAL_MODE(delete)"])
+def test_the_usual_listener_changes_no_setting(mode: str) -> None:
+    def configure(raw: Any, _: Any) -> None:
+        assert raw.cursor().execute(f"PRAGMA {mode}").fetchone() == ("wal",)
+        for each in ("foreign_keys=ON", "synchronous=FULL", "busy_timeout=1", "cache_size=-2", "mmap_size=9"):
+            raw.cursor().execute(f"PRAGMA {each}")
+
+    def settings(bind: sa.Engine) -> Any:
+        with bind.connect() as connection:
+            pragmas = ("journal_mode", "synchronous", "busy_timeout", "cache_size")
+            return [str(connection.exec_driver_sql(f"pragma {each}").scalar()) for each in pragmas]
+
+    leader = leader_for(lambda bind: [relate(bind)[1:], settings(bind)])
+    before = settings(bind := engine(leader.machine))
+    sa.event.listen(bind, "connect", configure)
+    assert (run(leader), settings(bind), names(bind)) == ([[2, 2], before], before, ["a", "b", "c"])
+    assert_replays(leader)
+
+
+@pytest.mark.parametrize("pragma", ["foreign_keys=OFF", "recursive_triggers=ON", "case_sensitive_like=ON"])
+def test_a_listener_that_would_change_results_is_refused(pragma: str) -> None:
     bind = engine(Script())
-    sa.event.listen(bind, "connect", lambda raw, _: raw.cursor().execute("PRAGMA foreign_keys=ON"))
-    with bind.connect() as connection:
+    sa.event.listen(bind, "connect", lambda raw, _: raw.execute(f"PRAGMA {pragma}"))
+    with pytest.raises(UsageError, match="is not allowed"):
+        bind.connect()
+
+
+def test_untyped_dates_work() -> None:
+    with engine(Script()).connect() as connection:
         assert connection.scalar(sa.text("select :day"), {"day": date(2020, 1, 2)}) == "2020-01-02"
 
 

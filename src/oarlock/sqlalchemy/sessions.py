@@ -51,11 +51,18 @@ class _Use:
     spoiled: SessionTransaction | None = None
     """The transaction that has a part of a failed nested command."""
 
+    @property
+    def is_spoiled(self) -> bool:
+        return self.spoiled is not None and self.spoiled.is_active
+
 
 class _Mark(NamedTuple):
+    """The state of a session before a nested command."""
+
     writes: int = 0
     commits: int = 0
     pending: dict[object, object] | None = None
+    is_spoiled: bool = False
 
 
 class _Binding(NamedTuple):
@@ -80,34 +87,24 @@ class Sessions:
     uses: WeakKeyDictionary[Session, _Use] = field(default_factory=WeakKeyDictionary)
     binding: _Binding | None = None
 
-    def add(self, session: Session, use: _Use) -> None:
-        """Take a session. If it has served another instance of the class, bind it like a new one.
-
-        `configure` does not reach the sessions that a `scoped_session` already has.
-        """
-        self.uses[session] = use
-        _uses[session] = use
-        last, own = _last_served.get(session), self.binding
-        if last and own and last == (own.label, session.bind):
-            session.bind = own.engine
-
     def _ours(self) -> list[tuple[Session, _Use]]:
         held = [(session, use) for session, use in self.uses.items() if _uses.get(session) is use]
         return [(session, use) for session, use in held if _is_ours(session, use)]
 
     def mark(self) -> dict[Session, _Mark]:
-        return {session: _Mark(use.writes, use.commits, _pending(session)) for session, use in self._ours()}
+        return {
+            session: _Mark(use.writes, use.commits, _pending(session), use.is_spoiled)
+            for session, use in self._ours()
+        }
 
     def undo(self, mark: object | None) -> None:
+        marks = cast("dict[Session, _Mark]", mark or {})
         for session, use in self._ours():
-            before, pending = (
-                cast("dict[Session, _Mark]", mark or {}).get(session, _Mark()),
-                _pending(session),
-            )
-            if not before.pending:
+            before, pending = marks.get(session, _Mark()), _pending(session)
+            if not (before.pending or before.is_spoiled):
                 if pending or use.writes != before.writes:
                     _discard_changes(session)
-            elif use.commits != before.commits or (pending and pending != before.pending):
+            elif before.is_spoiled or use.commits != before.commits or pending != before.pending:
                 use.spoiled = session.get_nested_transaction() or session.get_transaction() or session.begin()
 
     def end(self) -> None:
@@ -138,6 +135,13 @@ def note_engine(label: str, engine: Engine) -> None:
 
 
 def _close(session: Session, use: _Use) -> None:
+    try:
+        _reset(session, use)
+    except Exception:  # SQLAlchemy can turn an interruption into an error of its own.
+        _reset(session, use)
+
+
+def _reset(session: Session, use: _Use) -> None:
     if use.is_borrowed:
         session.rollback()
         session.expire_all()
@@ -192,7 +196,8 @@ def _use_of(session: Session) -> _Use | None:
         return None
     use = _Use(call, is_borrowed=len(session.identity_map) > 0 if held is None else held.is_borrowed)
     use.is_ours = use.is_contested = held is not None and _is_ours(session, held)
-    _sessions_of(call).add(session, use)
+    _sessions_of(call).uses[session] = use
+    _uses[session] = use
     if use.is_contested:
         raise UsageError(_SHARED)
     return use
@@ -213,13 +218,23 @@ def _on_connect(session: Session, _: SessionTransaction, connection: Connection)
         connection.info[_SESSION] = ref(session)
         if (use := _use_of(session)) is not None:
             use.is_ours = True
+            _check_instance(session, connection.engine, _sessions_of(use.call).binding)
+
+
+def _check_instance(session: Session, used: Engine, own: _Binding | None) -> None:
+    """Refuse a session that would read the database of another member, or that of an earlier test."""
+    if own is not None and used is not own.engine and _last_served.get(session) == (own.label, used):
+        raise UsageError(
+            f"this session is still bound to another instance of {own.label}, because `configure` only "
+            "affects new sessions: begin each method with `session.bind = engine(self)`"
+        )
 
 
 def _on_commit(session: Session) -> None:
     if (use := _use_of(session)) is not None:
         if use.is_contested:
             raise UsageError(_SHARED)
-        if use.spoiled is not None and use.spoiled.is_active:
+        if use.is_spoiled:
             raise UsageError(_MIXED)
 
 

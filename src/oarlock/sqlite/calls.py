@@ -67,7 +67,7 @@ def run_call(method: Callable[[], T]) -> T:
     """Run a method, and then end what it has left in memory."""
     thread = _thread
     if thread.unfinished:  # An asynchronous exception has interrupted the end of an earlier call.
-        _finish(thread.unfinished)
+        _finish(thread)
     call = Call(thread.call)
     try:
         thread.call = call
@@ -75,7 +75,7 @@ def run_call(method: Callable[[], T]) -> T:
     finally:
         thread.call, call.is_over = call.outer, True  # No function is called, so nothing interrupts this.
         if thread.unfinished:
-            _finish(thread.unfinished)
+            _finish(thread)
 
 
 def run_nested(command: Callable[[], T]) -> T:
@@ -91,7 +91,13 @@ def run_nested(command: Callable[[], T]) -> T:
         raise
 
 
-def _finish(unfinished: list[tuple[Call, Memory]]) -> None:
-    while unfinished and unfinished[-1][0].is_over:
-        unfinished[-1][1].end()
-        unfinished.pop()
+def _finish(thread: _Thread) -> None:
+    """End the memories of past calls. That is no part of a call that is still running."""
+    unfinished, running = thread.unfinished, thread.call
+    try:
+        thread.call = None
+        while unfinished and unfinished[-1][0].is_over:
+            unfinished[-1][1].end()
+            unfinished.pop()
+    finally:
+        thread.call = running

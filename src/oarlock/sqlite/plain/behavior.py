@@ -10,7 +10,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from oarlock.sqlite.table_facts import words_in
+from oarlock.sqlite.schema import find_tokens
 
 _log = logging.getLogger("oarlock.library")
 
@@ -63,7 +63,8 @@ def _of_triggers(source: sqlite3.Connection) -> Iterator[str]:
 
 
 def _event_of(trigger: str) -> str | None:
-    return next((each for each in words_in(trigger) if each in ("delete", "insert", "update")), None)
+    words = (each[0].lower() for each in find_tokens(trigger))
+    return next((each for each in words if each in ("delete", "insert", "update")), None)
 
 
 def _of_statistics(source: sqlite3.Connection) -> Iterator[str]:

@@ -1,0 +1,252 @@
+"""Nothing of a session reaches the next call."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, closing, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import Session
+
+import oarlock
+from oarlock import CommandFailed, UsageError
+from oarlock.machine.backends.base import QueryInterrupted
+from oarlock.machine.versions import encode_switch
+from oarlock.monitoring.doctor import diagnose
+from oarlock.sqlalchemy import engine
+from oarlock.sqlite.calls import run_call
+from tests.polling import PATIENCE, until
+from tests.settings import NIGHTLY
+from tests.sqlalchemy.bank import Account, Base, Teller, bank_with, follow
+from tests.sqlite.cluster import Cluster
+from tests.sqlite.members import Leader
+from tests.sqlite.test_leaders import by_role
+
+DEBIT, CREDIT, LOOK = ["add", "ann", -30], ["add", "bob", 30], ["look", "ann"]
+COMMIT, FLUSH, ROLLBACK, RAISE = ["commit"], ["flush"], ["rollback"], ["raise"]
+UNCHANGED, PAID = {"ann": 100, "bob": 100}, {"ann": 70, "bob": 130}
+
+
+@pytest.mark.parametrize("ending", [[], [RAISE], [FLUSH, RAISE], [["begin_nested"], CREDIT, FLUSH, RAISE]])
+@pytest.mark.parametrize("change", [DEBIT, ["open", "eve", 1], ["delete", "ann"]])
+def test_the_next_command_stores_nothing_of_an_earlier_one(change: Any, ending: Any, caplog: Any) -> None:
+    teller = Teller()
+    with suppress(CommandFailed):
+        teller.run(change, *ending)
+    assert teller.run(LOOK, CREDIT, COMMIT) == [100, 100]
+    assert (teller.balances(), caplog.text) == ({"ann": 100, "bob": 130}, "")
+
+
+def test_a_direct_call_ends_its_session_too() -> None:
+    bank = bank_with()()
+    bank.run([DEBIT])
+    bank.run([COMMIT])
+    assert bank.balances() == UNCHANGED
+
+
+def test_flushed_changes_without_a_commit_fail_only_their_command() -> None:
+    with pytest.raises(CommandFailed, match="neither committed nor closed"):
+        (teller := Teller()).run(DEBIT, FLUSH)
+    teller.run(DEBIT, CREDIT, COMMIT)
+    assert teller.balances() == PAID
+
+
+def test_no_cached_row_outlasts_an_abandoned_batch_or_a_query() -> None:
+    teller = Teller(expire_on_commit=False)
+    teller.abandon(DEBIT, COMMIT)
+    assert teller.read(LOOK, DEBIT) == [100, 100]
+    backend, is_late = teller.adapter.backend, iter([False, True]).__next__
+    with pytest.raises(QueryInterrupted):
+        backend.read(lambda: backend.interruptibly(lambda: teller.machine.read([LOOK, CREDIT]), is_late))
+    assert teller.run(DEBIT, CREDIT, COMMIT) == [100, 100]
+    with closing(backend.pin()) as pin:
+        assert pin.read(lambda: teller.read(LOOK, DEBIT)) == [70, 70]
+    assert (teller.run(COMMIT), teller.balances()) == ([], PAID)
+
+
+def test_each_upgrade_is_a_call_of_its_own() -> None:
+    class Later(bank_with(), version=4):
+        @oarlock.upgrade(to=3)
+        def forget(self) -> None:
+            self.run([DEBIT])
+
+        @oarlock.upgrade(to=4)
+        def commit(self) -> None:
+            self.run([COMMIT])
+
+    (leader := Leader(Later())).apply(encode_switch(4))
+    assert leader.machine.balances() == Later().balances() == UNCHANGED
+
+
+def test_a_failed_upgrade_leaves_the_session_usable(caplog: Any) -> None:
+    class Later(bank_with(), version=3):
+        @oarlock.upgrade(to=3)
+        def fail(self) -> None:
+            self.run([["begin_nested"], DEBIT, FLUSH, DEBIT, RAISE])
+
+    [error] = (teller := Teller(Later)).apply(encode_switch(3))
+    assert "not enough money" in str(error)
+    assert (teller.run(COMMIT), teller.balances(), caplog.text) == ([], UNCHANGED, "")
+
+
+def test_a_session_lasts_until_the_result_is_encoded() -> None:
+    teller = Teller()
+    session, seen = teller.cls.SESSION(), []
+    teller.adapter.executor.misreading = lambda *_: seen.append(len(session.dirty)) or ""
+    teller.adapter.executor.execute([teller.encode(teller.cls.run, [DEBIT])], 1, [1])
+    assert (seen, len(session.dirty)) == ([1], 0)
+
+
+@pytest.mark.parametrize(
+    ("steps", "balances"),
+    [
+        ([DEBIT, ["call", []], ["call", [CREDIT]], COMMIT], PAID),
+        ([DEBIT, ["try", [RAISE]], CREDIT, COMMIT], PAID),
+        ([["try", [DEBIT, ["open", "eve", 1], ["delete", "bob"], RAISE]], DEBIT, CREDIT, COMMIT], PAID),
+        ([["try", [DEBIT, COMMIT, RAISE]], DEBIT, CREDIT, COMMIT], PAID),
+        ([DEBIT, FLUSH, ["try", [CREDIT, RAISE]], CREDIT, COMMIT], PAID),
+        ([DEBIT, ["try", [CREDIT, COMMIT, RAISE]], ROLLBACK, DEBIT, CREDIT, COMMIT], PAID),
+    ],
+)
+def test_a_nested_command_keeps_its_callers_changes_and_undoes_its_own(steps: Any, balances: Any) -> None:
+    (teller := Teller(autoflush=False, expire_on_commit=False)).run(*steps)
+    assert teller.balances() == balances
+
+
+@pytest.mark.parametrize("nested", [[DEBIT, RAISE], [CREDIT, RAISE], [COMMIT, RAISE], [ROLLBACK, RAISE]])
+def test_changes_that_a_failed_nested_command_has_mixed_up_cannot_be_committed(nested: Any) -> None:
+    with pytest.raises(CommandFailed, match="cannot be told apart"):
+        (teller := Teller(autoflush=False)).run(DEBIT, ["try", nested], COMMIT)
+    assert (teller.run(COMMIT), teller.balances()) == ([], UNCHANGED)
+
+
+def test_a_session_that_finds_its_engine_by_the_model_ends_too() -> None:
+    teller = Teller()
+    session = Session(binds={Account: engine(teller.machine)})
+    run_call(lambda: session.add(Account(name="eve", cents=1)))
+    assert not session.new
+
+
+def test_a_session_that_is_still_bound_to_another_instance_is_refused() -> None:
+    class Bank(bank_with(), version=2):
+        @oarlock.command
+        def look(self) -> list[int]:
+            self.SESSION.session_factory.configure(bind=engine(self))
+            return follow([LOOK], self.SESSION, list)
+
+    first, second = Bank(), Bank()
+    first.run([DEBIT, COMMIT])
+    second.run([])
+    assert second.look() == [100]
+    with pytest.raises(UsageError, match="still bound to another instance of Bank"):
+        first.look()
+
+
+def test_a_session_of_another_database_is_left_alone() -> None:
+    Base.metadata.create_all(other := sa.create_engine("sqlite://"))
+    with Session(other) as session:
+        run_call(lambda: follow([["open", "eve", 1], FLUSH, ["open", "zoe", 1]], session, list))
+        assert session.query(Account).count() == 2
+    other.dispose()
+
+
+def test_objects_that_a_test_has_loaded_stay_in_their_session() -> None:
+    (bank := bank_with()()).run([])
+    ann = bank.SESSION.get(Account, "ann")
+    bank.run([DEBIT, CREDIT, COMMIT, DEBIT])
+    bank.run([COMMIT])
+    assert (ann.cents, bank.balances()) == (70, PAID)
+
+
+def test_two_calls_that_use_one_session_at_once_are_refused() -> None:
+    has_debited, may_commit = threading.Event(), threading.Event()
+
+    class Bank(bank_with(), version=2):
+        @oarlock.command
+        def pay(self) -> None:
+            self.run([DEBIT])
+            has_debited.set()
+            assert may_commit.wait(PATIENCE)
+            self.run([COMMIT])
+
+    teller = Teller(Bank)
+    Bank.SESSION = Session(engine(teller.machine))
+    with ThreadPoolExecutor(1) as thread:
+        paying = thread.submit(teller.submit, Bank.pay)
+        assert has_debited.wait(PATIENCE)
+        with pytest.raises(UsageError, match="another call is using this session"):
+            teller.read(["look", "bob"])
+        may_commit.set()
+        with pytest.raises(CommandFailed, match="another call is using this session"):
+            paying.result()
+    assert (teller.run(COMMIT), teller.balances()) == ([], UNCHANGED)
+
+
+class Interruption(BaseException):
+    pass
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore")
+@pytest.mark.parametrize("ending", [[COMMIT, DEBIT], [["begin_nested"], DEBIT, FLUSH, DEBIT, RAISE]])
+def test_an_exception_at_any_point_leaves_nothing_for_the_next_command(ending: Any) -> None:
+    """An asynchronous exception arrives when a function begins, or when one that is written in C returns."""
+    teller, left = Teller(expire_on_commit=False), 0
+
+    def interrupt(frame: Any, event: str, _: Any) -> None:
+        nonlocal left
+        module = frame.f_globals.get("__name__", "")
+        is_below = module.startswith("oarlock.sqlite.") and module != "oarlock.sqlite.calls"
+        if event in ("call", "c_return") and not is_below and (left := left - 1) == 0:
+            raise Interruption
+
+    def command() -> None:
+        sys.setprofile(interrupt)
+        teller.machine.run([DEBIT, CREDIT, *ending])
+
+    backend = teller.adapter.backend
+    for position in range(1, sys.maxsize, 1 if NIGHTLY else 23):
+        left = position
+        with backend.statement_log.draft(lambda: False), suppress(BaseException):
+            try:
+                run_call(lambda: backend.store.copy.run_command(command, ()))
+            finally:
+                sys.setprofile(None)
+        assert teller.run(LOOK, ["look", "bob"], COMMIT) == [100, 100], position
+        assert teller.balances() == UNCHANGED, position
+        if left > 0:
+            break
+    assert position > 1000
+
+
+@pytest.mark.slow
+async def test_a_cluster_keeps_nothing_and_names_a_command_that_uses_another_engine(
+    tmp_path: Path, caplog: Any
+) -> None:
+    other = sa.create_engine(f"sqlite:///{tmp_path}/old.db", poolclass=sa.NullPool)
+
+    class Bank(bank_with(expire_on_commit=False), version=2):
+        @oarlock.command
+        def stray(self) -> None:
+            Base.metadata.create_all(other)
+
+    Base.metadata.create_all(other)
+    async with AsyncExitStack() as stack:
+        replicas = await Cluster(tmp_path, stack).start_three(Bank)
+        for count, member in enumerate(replicas * 2):
+            if (leader := (await by_role(replicas))[0]) is not member:
+                await leader.transfer_leadership(member.name)
+            with pytest.raises(CommandFailed, match="not enough money"):
+                await replicas[0].submit(Bank.run, [DEBIT, RAISE])
+            await replicas[1].submit(Bank.run, [["add", "ann", 1], COMMIT])
+            assert [await each.query(Bank.read, [LOOK]) for each in replicas] == [[101 + count]] * 3
+        assert "another engine" not in caplog.text
+        await replicas[1].submit(Bank.stray)
+        warning = f"Bank.stray has committed through another engine (sqlite:///{tmp_path}/old.db)"
+        assert warning in caplog.text
+        await until(lambda: warning in str(diagnose({each.name: each.status() for each in replicas})))
