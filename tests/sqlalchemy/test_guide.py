@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import runpy
+import sys
 from datetime import date
 from pathlib import Path
+from types import ModuleType
 
+import pytest
 from alembic import command
 from alembic.config import Config
 
+from oarlock import CommandFailed
 from oarlock.machine.versions import encode_switch
 from tests.sqlite.members import Leader
 from tests.sqlite.test_statement_log import assert_replays
 from tests.test_docs import ROOT, blocks
 
 PAGE = ROOT / "docs/guide/library/sqlalchemy.md"
-BLOG, MIGRATED, SEASON = blocks(PAGE, "python")
+BLOG, GLOBAL, MIGRATED, SEASON = blocks(PAGE, "python")
 FIRST = """
 revision, down_revision = "1a6f", None
 def upgrade():
@@ -52,6 +56,19 @@ def test_the_blog_stores_posts(tmp_path: Path) -> None:
     assert leader.machine.titles() == ["a", "b"]
     assert not leader.adapter.backend.surprises
     assert_replays(leader)
+
+
+def test_the_global_session_serves_one_instance_after_another(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "blog", blog := ModuleType("blog"))
+    exec(BLOG, vars(blog))
+    leader = leader_of(GLOBAL, tmp_path)
+    cls = type(leader.machine)
+    assert leader.submit(cls.post, "a") == 1
+    with pytest.raises(CommandFailed, match="UNIQUE"):
+        leader.submit(cls.post, "a")
+    assert (leader.submit(cls.post, "b"), cls().post("b")) == (2, 1)
 
 
 def test_the_season_returns_its_race(tmp_path: Path) -> None:

@@ -1,0 +1,122 @@
+"""The guide to Flask-SQLAlchemy works as shown, with the `env.py` that Flask-Migrate writes."""
+
+from __future__ import annotations
+
+import importlib
+import sqlite3
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import flask
+import flask_migrate
+import pytest
+
+import oarlock
+from oarlock.machine.versions import encode_switch
+from oarlock.sqlalchemy import engine
+from tests.examples.test_application import TUTORIAL, Shell
+from tests.examples.test_application import shell as shell
+from tests.sqlite.members import Leader
+from tests.sqlite.test_statement_log import assert_replays
+from tests.test_docs import ROOT, blocks
+
+# Flask-Migrate's own template calls it.
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:'get_engine' is deprecated")]
+
+PAGE = ROOT / "docs/guide/library/flask-sqlalchemy.md"
+PROGRAMS = {code.split()[1]: code for code in blocks(PAGE, "python")}
+
+
+@pytest.fixture
+def old_app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[flask.Flask]:
+    """Write the guide's files, and let the application as it was create `notes.db` with one row."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    for name, code in PROGRAMS.items():
+        Path(name).write_text(code)
+        monkeypatch.delitem(sys.modules, Path(name).stem, raising=False)
+    models, app = importlib.import_module("models"), flask.Flask("old")
+    app.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{tmp_path}/notes.db"
+    models.db.init_app(app)
+    flask_migrate.Migrate(app, models.db)
+    with app.app_context():
+        flask_migrate.init()
+        line = blocks(PAGE, "diff")[0].removeprefix("-")
+        template = Path("migrations/env.py").read_text()
+        assert line in template
+        Path("migrations/env.py").write_text(template.replace(line, ""))
+        flask_migrate.migrate(rev_id="1a6f")
+        flask_migrate.upgrade()
+        models.db.session.add(models.Note(title="old"))
+        models.db.session.commit()
+        pool = models.db.engine.pool
+    yield app
+    pool.dispose()
+    for name in PROGRAMS:
+        sys.modules.pop(Path(name).stem, None)
+
+
+def titles_in(path: str) -> list[str]:
+    with closing(sqlite3.connect(path)) as database:
+        return [title for (title,) in database.execute("select title from note")]
+
+
+def test_each_instance_has_its_own_rows_and_a_nested_command_shares_the_session(old_app: Any) -> None:
+    notes = importlib.import_module("notes")
+
+    class Notes(notes.Notes, version=2):
+        @oarlock.command
+        @notes.in_app
+        def rename_and_save(self, title: str) -> int:
+            notes.Note.query.one().title = "renamed"
+            return self.save(title)
+
+    (leader := Leader(Notes())).apply(encode_switch(2))
+    with old_app.app_context():
+        assert (leader.submit(Notes.save, "a"), Notes().save("other")) == (1, 1)
+        assert leader.submit(Notes.rename_and_save, "a") == 2
+        assert (leader.machine.titles(), titles_in("notes.db")) == (["renamed", "a"], ["old"])
+    assert not leader.adapter.backend.surprises
+    assert_replays(leader)
+
+
+def test_a_command_that_only_configures_the_session_gets_one_warning(old_app: Any, caplog: Any) -> None:
+    notes = importlib.import_module("notes")
+
+    class Notes(notes.Notes, version=2):
+        @oarlock.command
+        def stray(self, title: str) -> None:
+            with old_app.app_context():
+                notes.db.session.configure(bind=engine(self))
+                notes.db.session.add(notes.Note(title=title))
+                notes.db.session.commit()
+
+    (leader := Leader(Notes())).apply(encode_switch(2))
+    for title in "ab":
+        leader.submit(Notes.stray, title)
+    [warning] = leader.adapter.backend.surprises.values()
+    assert warning.startswith("Notes.stray has committed through another engine (sqlite:///")
+    assert (caplog.messages.count(warning), titles_in("notes.db")) == (1, ["old", "a", "b"])
+
+
+@pytest.mark.peers
+def test_the_application_moves_into_three_members(old_app: Any, shell: Shell) -> None:
+    move_in, start_three, *_ = blocks(TUTORIAL, "sh")
+    shell.run(move_in)
+    for name, line in zip("abc", start_three.splitlines(), strict=True):
+        shell.start(name, line)
+
+    def save(title: str, port: int) -> None:
+        """Repeat the request until the note exists already, since an election may fail any of them."""
+        request = f"curl -o /dev/null -w '%{{http_code}}' -d title={title} 127.0.0.1:{port}/notes"
+        shell.expect(request, "422")
+
+    for port, title in zip((8001, 8002, 8003), "abc", strict=True):
+        save(title, port)
+    shell.stop("a")
+    save("d", 8002)
+    shell.expect("curl 127.0.0.1:8003/notes", '["old","a","b","c","d"]\n')
+    assert titles_in("notes.db") == ["old"]
