@@ -136,9 +136,7 @@ class Reads:
                 raise
             await self._retry_barrier(timeout)
         except RequestTimeout as error:
-            if why := setup_problem(self.runtime):
-                raise RequestTimeout(error.seconds, False, why) from None
-            raise
+            raise self.explained(error) from None
         self._suspended = seconds
         if self._awaits_tables:
             try:
@@ -154,6 +152,12 @@ class Reads:
         if self.router is None:
             return await self.barrier(timeout)
         await self.router.read(self.barrier, self.router.forward_barrier, timeout)
+
+    def explained(self, error: BaseException) -> BaseException:
+        """Return the error of a barrier, with the cause of a timeout if that is known."""
+        if isinstance(error, RequestTimeout) and (why := setup_problem(self.runtime)):
+            return RequestTimeout(error.seconds, False, why)
+        return error
 
     def start_barrier(self, on_ready: OnReady, timeout: float, max_staleness: float) -> bool:
         """Do the same as `barrier` with a callback. Return False instead if reads have to wait for more.

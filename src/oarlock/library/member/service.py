@@ -228,7 +228,7 @@ class Service(Acceptor):
         if (has_switched or self._reads.is_interrupted) and (error is None or isinstance(error, Busy)):
             return self._continue_read(pending, read, self._read_after_barrier)
         if error is not None:
-            return read.connection.fail(pending, error)
+            return read.connection.fail(pending, self._reads.explained(error))
         result = None
         if read.connection.writable.is_set() and self._machine.applied_index >= read.request.after:
             try:
