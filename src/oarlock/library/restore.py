@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
@@ -13,7 +13,7 @@ from oarlock.library.backups import BackupFile
 from oarlock.library.identity import BootstrapArguments, cluster_id, either_token
 from oarlock.machine import StateMachine
 from oarlock.node.ports import Bootstrap
-from oarlock.node.restore import TERM, begin_with, create_directory
+from oarlock.node.restore import TERM, begin_after, create_directory, store_snapshot
 from oarlock.node.source import write_source
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage import DataDir, RealFiles
@@ -66,11 +66,14 @@ def restore_member(
 ) -> int:
     """Do the work of `restore`, in a directory that may already contain the names in `beside`."""
     digest = blake2b()
-    for chunk in backup.chunks():
-        digest.update(chunk)
+
+    def chunks() -> Iterator[bytes]:
+        for chunk in backup.chunks():
+            digest.update(chunk)
+            yield chunk
 
     def build(path: Path) -> None:
-        _fill(path, origin, backup.snapshot, digest.hexdigest(), backup.chunks())
+        _fill(path, origin, backup.snapshot, digest.hexdigest, chunks())
 
     create_directory(data_dir, build, label="data_dir", beside=beside)
     return backup.snapshot.index
@@ -93,22 +96,32 @@ def _restore_database(database: Path, machine: object, data_dir: Path, origin: B
 
     def build(path: Path) -> None:
         with imported(database, machine, data_dir) as (digest, chunks):
-            _fill(path, origin, saved, digest, chunks)
+            _fill(path, origin, saved, lambda: digest, chunks)
 
     create_directory(data_dir, build, label="data_dir")
     return saved.index
 
 
 def _fill(
-    path: Path, origin: BootstrapArguments, saved: Snapshot, digest: str, chunks: Iterator[bytes]
+    path: Path,
+    origin: BootstrapArguments,
+    saved: Snapshot,
+    digest: Callable[[], str],
+    chunks: Iterator[bytes],
 ) -> None:
+    """Build a data directory. Its IDs depend on the state's `digest`, which is known after the last chunk."""
     bootstrap = cast(Bootstrap, origin.bootstrap)  # never None without `join`
-    # The same on all members, but only if they restore the same state.
-    ids = cluster_id(f"{bootstrap.cluster_id} {saved.index}", [digest]), bootstrap.member_id
     snapshot = Snapshot(saved.index, TERM, bootstrap.configuration, saved.index, saved.time)
+    files, incoming = RealFiles(), path / "incoming"
+    files.make_dir(path)
+    files.make_dir(incoming)
+    store_snapshot(incoming, snapshot, chunks)
+    # The same on all members, but only if they restore the same state.
+    ids = cluster_id(f"{bootstrap.cluster_id} {saved.index}", [digest()]), bootstrap.member_id
     directory = DataDir.open(path, cluster_id=ids[0], member_id=ids[1])
     try:
-        begin_with(directory, snapshot, chunks, *ids)
-        write_source(RealFiles(), path, ids[0], saved.configuration.history)
+        files.rename(incoming, directory.snapshots_dir)
+        begin_after(directory, snapshot, *ids)
+        write_source(files, path, ids[0], saved.configuration.history)
     finally:
         directory.close(clean=True)

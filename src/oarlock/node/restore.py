@@ -100,9 +100,19 @@ def begin_with(
 
     Raises `StorageError` or `OSError`.
     """
-    snapshots = DiskSnapshots(directory.snapshots_dir)
+    store_snapshot(directory.snapshots_dir, snapshot, chunks)
+    begin_after(directory, snapshot, cluster_id, member_id)
+
+
+def store_snapshot(path: Path, snapshot: Snapshot, chunks: Iterable[bytes]) -> None:
+    """Do the first half of `begin_with`, in a directory for snapshots."""
+    snapshots = DiskSnapshots(path)
     snapshots.load()
     snapshots.write(snapshot, chunks)
+
+
+def begin_after(directory: DataDir, snapshot: Snapshot, cluster_id: int, member_id: int) -> None:
+    """Do the second half of `begin_with`."""
     files, random = RealFiles(), SystemRandom()
     writer = LogWriter(files, directory.wal_dir, SEGMENT_BYTES_MIN, Log(), None, random)
     try:
