@@ -138,5 +138,5 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A backup is overdue by {{ $value | humanizeDuration }}"
-          description: "`oarlock doctor` and the members' logs give the reason."
+          summary: "The backups have been unfit for a restore for {{ $value | humanizeDuration }}"
+          description: "One is late, or their location fails, is not shared, or has another cluster's. `oarlock doctor` says which."

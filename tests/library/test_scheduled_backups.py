@@ -11,7 +11,7 @@ import pytest
 
 import oarlock
 from oarlock.cli.replica.backups import _copy_backup, show_backup
-from oarlock.library.backup_store import places
+from oarlock.library.backup_store import places, store
 from oarlock.library.backup_store.store import BackupStore, open_backup
 from oarlock.library.backups import write_backup
 from oarlock.library.member import backup_schedule, backup_source
@@ -136,12 +136,12 @@ async def test_the_schedule_survives_a_restart_and_a_date_in_the_future(fleet, s
 
 
 async def test_a_hanging_store_delays_nothing_and_is_reported(fleet, shelf, monkeypatch):
+    monkeypatch.setattr(store, "STALL_SECONDS", 1.0)
     await fleet.start("a", backups=shelf())
     await shelf.gets(await add(a := fleet["a"]))
     await until(lambda: state_of(a).newest)
     released = threading.Event()
-    monkeypatch.setattr(backup_schedule, "GRACE_SECONDS_MIN", 0.0)
-    monkeypatch.setattr(backup_schedule, "_STALL_SECONDS", 1.0)
+    monkeypatch.setattr(backup_schedule, "FAILURE_SECONDS", 0.0)
     monkeypatch.setattr(places._Directory, "names", lambda self: released.wait())
 
     def gauge():
@@ -150,10 +150,8 @@ async def test_a_hanging_store_delays_nothing_and_is_reported(fleet, shelf, monk
 
     try:
         await until(lambda: "does not respond" in findings(a))
-        assert gauge() == 0
+        assert gauge() > 0
         await add(a)
-        await until(gauge)
-        assert "a backup is overdue" in findings(a)
         await fleet.stop("a")
         await fleet.start("a", backups=shelf())
         assert await add(fleet["a"]) == 3
@@ -219,6 +217,27 @@ async def test_a_member_that_misses_the_restore_joins_afterwards(fleet, shelf, m
     await fleet.start("abc", backups=shelf(restore=True))
     assert await add(fleet["c"]) == 2
     await shelf.gets(2)
+
+
+async def test_a_restore_that_stalls_is_retried_while_its_call_still_hangs(fleet, shelf, monkeypatch, caplog):
+    await leave_backups(fleet, shelf)
+    released, read, stalls = threading.Event(), places._Directory.read, []
+
+    def stall_once(place, name, offset, size):
+        if offset == 0 and not stalls:
+            stalls.append(name)
+            released.wait()
+        return read(place, name, offset, size)
+
+    monkeypatch.setattr(store, "STALL_SECONDS", 0.5)
+    monkeypatch.setattr(backup_source, "_LIST_SECONDS", 0.1)
+    monkeypatch.setattr(places._Directory, "read", stall_once)
+    try:
+        await fleet.start("a", backups=shelf(restore=True))
+    finally:
+        released.set()
+    assert "the restore is retried" in caplog.text
+    assert await add(fleet["a"]) == 2
 
 
 @pytest.mark.parametrize("initial", ["abc", "a"])

@@ -104,7 +104,11 @@ def _machine(status: Status) -> Iterator[Metric]:
         status.name in machine.held_back_by,
     )
     if (backups := machine.backups) is not None:
-        yield gauge("oarlock_backup_overdue_seconds", "How long a backup has been overdue.", backups.overdue)
+        yield gauge(
+            "oarlock_backup_overdue_seconds",
+            "How long a restore would have failed, or lost too much.",
+            backups.overdue,
+        )
     text = "How long a command on SQLite has run, from 30 seconds on."
     running = gauge("oarlock_long_command_seconds", text, labels=["command"])
     if machine.long_command:

@@ -248,10 +248,11 @@ class BackupStatus(msgspec.Struct, frozen=True, kw_only=True):
     newest: str = ""
     """The name of this cluster's newest backup there; "" if none is known."""
     overdue: float = 0.0
-    """For how long a backup has been overdue. It is 0 while the newest one has the present state."""
+    """For how long a restore could not be relied on: a backup is late, the store fails, the members do not
+    share the location, or there is a conflict. Otherwise 0."""
     writing: bool = False
     problem: str = ""
-    """Why this member has failed to list, write or prune the backups; otherwise ""."""
+    """Why this member cannot list, write or prune the backups, or lacks those of another; otherwise ""."""
     conflict: str = ""
     """Why a restore could not tell which backup is the newest; otherwise ""."""
 

@@ -74,6 +74,13 @@ class Catalog:
         number, last = max((each.number for each in self._lasts), default=0) + 1, self.newest_of(history)
         return Listed(number, log_index, date, history, last.since if last else number, founded & 0xFFFFFFFF)
 
+    def may_have_pruned(self, name: str) -> bool:
+        """Whether pruning, which begins with the oldest, explains that a backup is missing."""
+        if (missing := _parse(name)) is None:
+            return True  # Only a later release knows.
+        present = self._histories.get(missing.history)
+        return bool(present and present[0].number > missing.number)
+
     def has_successor(self, last: Listed) -> bool:
         return any(each.family == last.family and each.since > last.number for each in self._lasts)
 

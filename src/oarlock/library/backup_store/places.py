@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import Any, Protocol, cast
-from urllib.parse import unquote
+from typing import Any, Protocol
+from urllib.parse import quote, unquote
 
 from oarlock.errors import OarlockError, StorageError, UsageError
 from oarlock.host.concurrency.threads import has_greenlets
 from oarlock.host.redaction import without_passwords
-from oarlock.storage.files import File, RealFiles, drop_cache
+from oarlock.library.backup_store import s3
+from oarlock.storage.files import RealFiles, drop_cache
 from oarlock.storage.snapshot_file import SYNC_BYTES
 
 Append = Callable[[bytes], object]
@@ -21,10 +23,9 @@ Append = Callable[[bytes], object]
 _MIB = 1 << 20
 _PART_BYTES, _PARTS_MAX = 5 * _MIB, 9000
 """S3 takes at most 10,000 parts, of at least this size. An upload holds a few copies of one in memory."""
+_SFTP_BYTES = 32 << 10
 _COPY_BYTES_MAX = 5 << 30
 """S3 copies no larger file in one request."""
-_S3_SECONDS = 300
-"""A server may be silent while it assembles or copies a large file, and s3fs would give up after 15 s."""
 _SECRETS = re.compile(r"(?<=://)[^?#]*:.*(?=@)|(?<=://)[^/]*(?=@)|(?<=\?).+")
 _REASON_CHARACTERS_MAX = 300
 
@@ -82,12 +83,24 @@ def reporting(location: str, action: str) -> Iterator[None]:
     except OarlockError:
         raise
     except Exception as error:
-        reason = f"{type(error).__name__}: {error}"
-        for secret in _SECRETS.findall(location):
-            for each in filter(None, (secret, secret.partition(":")[2])):
-                reason = reason.replace(each, "***").replace(unquote(each), "***")
-        reason = re.sub(r"\?\S+", "", without_passwords(" ".join(reason.split())))
-        raise StoreFailure(f"{shown(location)}: cannot {action}: {reason[:_REASON_CHARACTERS_MAX]}") from None
+        reason = _without_secrets_of(location, f"{type(error).__name__}: {error}")
+        reason = re.sub(r"\?\S+", "", without_passwords(" ".join(reason.split())))[:_REASON_CHARACTERS_MAX]
+        if isinstance(error, OSError) and error.errno == errno.EROFS:
+            reason += ". Under systemd, add this directory to the unit's ReadWritePaths"
+        raise StoreFailure(f"{shown(location)}: cannot {action}: {reason}") from None
+
+
+def _without_secrets_of(location: str, text: str) -> str:
+    """Hide a URL's secrets in a text, also in pieces: a driver splits the URL at each delimiter in them."""
+    for secret in _SECRETS.findall(location):
+        for whole in filter(None, (secret, secret.partition(":")[2])):
+            for spelling in (whole, unquote(whole), quote(whole, safe="")):
+                text = text.replace(spelling, "***")
+        for piece in filter(None, re.split(r"[/:@?#\[\]]", secret)):
+            for spelling in (piece, unquote(piece), quote(piece)):
+                # A short piece may also be a part of an ordinary word.
+                text = re.sub(rf"(?<![a-z]){re.escape(spelling)}(?![a-z])", "***", text, flags=re.IGNORECASE)
+    return text
 
 
 class Place(Protocol):
@@ -107,6 +120,9 @@ class Place(Protocol):
         """Give a file a new name, atomically. It may keep the old one as well."""
 
     def remove(self, name: str) -> None: ...
+
+    def close(self) -> None:
+        """Disconnect, so that a call in another thread fails, if the driver allows. This does not block."""
 
 
 def place_at(location: str) -> Place:
@@ -163,6 +179,9 @@ class _Directory:
     def remove(self, name: str) -> None:
         (self._path / name).unlink()
 
+    def close(self) -> None:
+        """Nothing stays open between two calls."""
+
 
 class _Url:
     """The name "" stands for the URL itself."""
@@ -170,11 +189,16 @@ class _Url:
     def __init__(self, url: str) -> None:
         from fsspec.core import url_to_fs
 
+        options: dict[str, object] = {"skip_instance_cache": True}
+        if s3.is_s3fs(_driver_of(url)):
+            s3.check_url(url)
+            options["loop"] = s3.own_loop()
         self._system: Any
-        self._system, self._root = url_to_fs(url, skip_instance_cache=True)
-        self._is_s3fs = type(self._system).__module__.startswith("s3fs.")
+        self._system, self._root = url_to_fs(url, **options)
+        self._is_s3fs = s3.is_s3fs(type(self._system))
+        self._is_sftp = "sftp" in self._system.protocol
         if self._is_s3fs:
-            _adapt_s3fs(self._system)
+            s3.adapt(self._system)
         self._has_buckets = not self._root.startswith("/")
 
     def _path(self, name: str) -> str:
@@ -204,11 +228,20 @@ class _Url:
 
     @contextmanager
     def create(self, name: str, size: int) -> Iterator[Append]:
+        from fsspec.spec import AbstractBufferedFile
+
         if not self._has_buckets:
             self._system.makedirs(self._root, exist_ok=True)
         part_bytes = max(_PART_BYTES, (size // _PARTS_MAX // _MIB + 1) * _MIB)
+        if self._is_sftp:  # It has no parts, and a large buffer would hide its progress.
+            part_bytes = _SFTP_BYTES
         with self._system.open(self._path(name), "wb", block_size=part_bytes) as file:
-            yield file.write
+            try:
+                yield file.write
+            except StoreFailure:  # The upload was abandoned, and closing the file would complete it.
+                if isinstance(file, AbstractBufferedFile):
+                    file.closed = True
+                raise
 
     def rename(self, name: str, new_name: str) -> None:
         if self._is_s3fs and self.size(name) <= _COPY_BYTES_MAX:
@@ -221,31 +254,8 @@ class _Url:
     def remove(self, name: str) -> None:
         self._system.rm_file(self._path(name))
 
-
-def _adapt_s3fs(system: Any) -> None:
-    """Change defaults of an instance that nobody else uses. The user's own settings prevail."""
-    from botocore.config import Config
-
-    defaults: dict[str, object] = {"read_timeout": _S3_SECONDS}
-    if "response_checksum_validation" in Config.OPTION_DEFAULTS:
-        # Some servers send a whole file's checksum with a part of it. A backup has its own checksums.
-        defaults["response_checksum_validation"] = "when_required"
-    system.config_kwargs = defaults | system.config_kwargs
-
-
-def open_in(place: Place, name: str, step: Callable[[], AbstractContextManager[None]]) -> File:
-    """Return as much of a `File` as reading a backup takes. Each access runs inside `step`."""
-
-    class Reader:
-        def size(self) -> int:
-            with step():
-                return place.size(name)
-
-        def read(self, offset: int, size: int) -> bytes:
-            with step():
-                return place.read(name, offset, size)
-
-        def close(self) -> None:
-            """Nothing stays open between two reads."""
-
-    return cast(File, Reader())
+    def close(self) -> None:
+        if self._is_s3fs:
+            s3.disconnect(self._system)
+        elif self._is_sftp:  # paramiko has no time limit of its own.
+            self._system.client.close()

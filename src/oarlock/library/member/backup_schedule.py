@@ -22,10 +22,12 @@ from oarlock.errors import Busy, StorageError
 from oarlock.host.clock import monotonic
 from oarlock.library.backup_store.catalog import Catalog, Listed
 from oarlock.library.backup_store.settings import Backups
+from oarlock.library.backup_store.sites import Site
 from oarlock.library.backup_store.store import BackupStore
 from oarlock.library.backups import BackupFile
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
+from oarlock.library.member.backup_sharing import Sharing
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.node.history import landmark_at, logged_id
 from oarlock.raft import NodeId
@@ -39,11 +41,15 @@ _log = logging.getLogger("oarlock.library")
 
 LOOK_SECONDS = 60.0
 """The longest time between two listings. An idle cluster, too, has to notice that its backup is gone."""
+_NEWS_SECONDS = 3.0
+"""The time between two listings while another member reports a backup that this one has not found."""
+_MEMORY_SECONDS = 4 * LOOK_SECONDS
+"""How long a member is taken to have another location, after its last report."""
 _TICK_SECONDS, _TICK_SECONDS_MIN = 0.5, 0.05
 _TURN_TICKS = 4
 """The distance between two members' turns, and for how long one holds back after another has spoken."""
-_STALL_SECONDS = 60.0
-"""A member whose store has not responded for this long no longer holds the others back."""
+FAILURE_SECONDS = 10.0
+"""A store that fails for a shorter time raises no alarm."""
 _RETRY_SECONDS, _RETRY_SECONDS_MAX = 5.0, 600.0
 GRACE_SECONDS_MIN, _GRACE_SECONDS_MAX = 10.0, 3600.0
 """A backup may take one period, within these limits, before it is overdue."""
@@ -53,6 +59,12 @@ _DATE = "%Y%m%dT%H%M%SZ"
 
 class Writing(msgspec.Struct, frozen=True, tag="backup"):
     """An out-of-band message that a member repeats while it writes a backup."""
+
+
+class Found(msgspec.Struct, frozen=True, tag="backup-found"):
+    """An out-of-band message with the cluster's newest backup in a member's latest listing."""
+
+    name: str
 
 
 class BackupSchedule:
@@ -87,30 +99,42 @@ class BackupSchedule:
         self._written_at = self._looked_at = self._heard_at = -math.inf
         self._due_since: float | None = None
         self._is_writing = False
-        self._problem = self._conflict = self._unpruned = ""
-        subscribe(runtime, Writing, self._hear)
+        self._write_pause = self._retry_at = 0.0
+        """The pause is 0 unless this member has failed to write the backup that is due."""
+        self._problem = self._conflict = self._unshared = self._unpruned = ""
+        self._failing_since = self._misplaced_since = math.inf
+        self._is_unprotected = False
+        """What the log has last said."""
+        self._sharing = Sharing(_MEMORY_SECONDS)
+        self._compared: tuple[str, ...] = ()
+        """The listing that `_site_conflict` is about."""
+        self._site_conflict = ""
+        subscribe(runtime, Writing | Found, self._hear)
 
-    def _hear(self, sender: NodeId, message: Writing) -> None:
-        self._heard_at = monotonic()
+    def _hear(self, sender: NodeId, message: Writing | Found) -> None:
+        if isinstance(message, Found):
+            self._sharing.hear(sender, message.name)
+        else:
+            self._heard_at = monotonic()
 
     def status(self) -> BackupStatus:
-        stall = f"{self._store.name} does not respond" if self._is_stalled() else ""
         return BackupStatus(
             location=self._store.name,
             newest="" if self._newest is None else self._newest.name,
-            overdue=self._overdue(),
+            overdue=self._unprotected(),
             writing=self._is_writing,
-            problem=stall or self._problem or self._unpruned,
+            problem=self._unshared or self._problem or self._unpruned,
             conflict=self._conflict,
         )
+
+    def _unprotected(self) -> float:
+        """Return for how long a restore could not be relied on to bring back a recent state."""
+        since = min(self._misplaced_since, self._failing_since + FAILURE_SECONDS)
+        return max(self._overdue(), monotonic() - since)
 
     def _overdue(self) -> float:
         grace = min(max(self._settings.every, GRACE_SECONDS_MIN), _GRACE_SECONDS_MAX)
         return 0.0 if self._due_since is None else max(monotonic() - self._due_since - grace, 0.0)
-
-    def _is_stalled(self) -> bool:
-        since = self._store.busy_since
-        return since is not None and monotonic() > since + _STALL_SECONDS
 
     async def run(self) -> None:
         """Keep the schedule until cancelled. No failure of a backup stops the member."""
@@ -119,11 +143,20 @@ class BackupSchedule:
                 tasks.create_task(self._work())
                 while True:  # This goes on while the store hangs.
                     self._note_if_due()
-                    if self._is_writing and not self._is_stalled():
+                    self._log_change()
+                    if self._is_writing and not self._store.is_silent:
                         send(self._runtime, Writing(), self._runtime.others)
                     await asyncio.sleep(self._tick)
         finally:
             self._store.close()
+
+    def _log_change(self) -> None:
+        was_unprotected, self._is_unprotected = self._is_unprotected, bool(self._unprotected())
+        has_logged_cause = self._conflict or self._unshared or self._problem
+        if self._is_unprotected and not (was_unprotected or has_logged_cause):
+            _log.warning("a backup is overdue: it is still being written, or no member can take it")
+        elif was_unprotected and not self._is_unprotected:
+            _log.warning("the backups in %s are in order again", self._store.name)
 
     def _note_if_due(self) -> None:
         adapter = self._machine.adapter
@@ -140,26 +173,50 @@ class BackupSchedule:
 
     async def _work(self) -> None:
         runtime, every, pause = self._runtime, self._settings.every, 0.0
+        tried_at = -math.inf
         while not (runtime.failed.done() or runtime.removed.done()):
-            try:
-                if self._has_turn() or monotonic() >= self._looked_at + min(every, LOOK_SECONDS):
+            has_news = self._sharing.has_news(self._catalog)
+            seconds = pause or (_NEWS_SECONDS if has_news else LOOK_SECONDS)
+            if (self._has_turn() and not pause) or monotonic() >= tried_at + min(every, seconds):
+                try:
                     await self._look()
-                    if self._has_turn():
-                        await self._write()
-                    if self._due_since is None:
-                        self._problem, pause = "", 0.0
-            except Exception as error:
-                if str(error) != self._problem:
-                    _log.warning("the scheduled backups have a problem, and are retried: %s", error)
-                self._problem = str(error)
-                pause = min(2 * pause or _RETRY_SECONDS, every, _RETRY_SECONDS_MAX)
-                # Each of the others gets its turn first, because only this member may have the problem.
-                await asyncio.sleep(max(pause, (len(runtime.others) + 2) * _TURN_TICKS * self._tick))
+                    pause = 0.0
+                except Exception as error:
+                    self._note_failure(error)
+                    pause = min(2 * pause or _RETRY_SECONDS, LOOK_SECONDS)
+                else:
+                    await self._write_in_turn()
+                tried_at = monotonic()
             await asyncio.sleep(self._tick)
+
+    async def _write_in_turn(self) -> None:
+        """Write a backup if it is this member's turn. A failure counts until any member has written one."""
+        if self._has_turn():
+            try:
+                await self._write()
+                self._write_pause = 0.0
+            except Exception as error:
+                self._note_failure(error)
+                pause = min(2 * self._write_pause or _RETRY_SECONDS, self._settings.every, _RETRY_SECONDS_MAX)
+                # Each of the others gets its turn first, because only this member may have the problem.
+                turns = (len(self._runtime.others) + 2) * _TURN_TICKS * self._tick
+                self._write_pause, self._retry_at = pause, monotonic() + max(pause, turns)
+        if not self._write_pause or self._due_since is None:
+            self._problem, self._failing_since, self._write_pause = "", math.inf, 0.0
+
+    def _note_failure(self, error: Exception) -> None:
+        if str(error) != self._problem:
+            _log.warning("the scheduled backups have a problem, and are retried: %s", error)
+        self._problem = str(error)
+        # An election or a deployment only delays a backup, which shows once it is overdue.
+        if isinstance(error, StorageError):
+            self._failing_since = min(self._failing_since, monotonic())
 
     def _has_turn(self) -> bool:
         runtime, machine = self._runtime, self._machine
         if self._due_since is None or not (machine.is_verified and machine.gate.may_snapshot):
+            return False
+        if self._write_pause and monotonic() < self._retry_at:
             return False
         if machine.gate.is_unmigrated and not self._overdue():
             return False
@@ -175,19 +232,48 @@ class BackupSchedule:
 
     async def _look(self) -> None:
         """Find out which backup this cluster has."""
-        store = self._store
+        store, reports = self._store, self._sharing.take_reports()
         self._catalog = catalog = await store.call(store.catalog)
-        conflict = catalog.conflict() and f"{store.name} {catalog.conflict()}"
-        if conflict and not self._conflict:
-            _log.warning("%s: give each cluster a location of its own", conflict)
-        self._conflict = conflict
         newest = catalog.newest_of(logged_id(self._runtime.raft))
+        if newest is not None:
+            send(self._runtime, Found(newest.name), self._runtime.others)
+        self._sharing.compare(reports, catalog, monotonic())
+        self._note_misplaced(await self._find_conflict(newest), self._describe_unshared())
         if newest is None or await self._is_misleading(newest):
             self._adopt(None, None)
         else:
             content = await store.call(store.content_of, newest)
             self._adopt(newest if content else None, content)
         self._looked_at = monotonic()
+
+    async def _find_conflict(self, newest: Listed | None) -> str:
+        """Return why this member would refuse the newest backup, had all members lost their data."""
+        store, catalog, origin = self._store, self._catalog, self._origin
+        # A cluster that has just moved is not in doubt for long, and a member that only joins never restores.
+        if newest is None or newest != catalog.newest() or not (origin.members or origin.bootstrap_expect):
+            return catalog.conflict() and f"{store.name} {catalog.conflict()}"
+        if self._compared != catalog.names:  # Comparing the sites reads two backups of each history.
+            self._site_conflict = await store.call(store.conflict, catalog, Site.of_member(origin))
+            self._compared = catalog.names
+        return self._site_conflict
+
+    def _describe_unshared(self) -> str:
+        for member, name in sorted(self._sharing.apart().items()):
+            if (other := self._runtime.configuration.member(member)) is not None:
+                return (
+                    f"the members do not share the location {self._store.name}: {other.label} has {name} in "
+                    "its own, which this member does not find. Give all members the same URL, such as "
+                    "s3://bucket/shop, or a directory that all hosts have mounted"
+                )
+        return ""
+
+    def _note_misplaced(self, conflict: str, unshared: str) -> None:
+        if conflict and not self._conflict:
+            _log.warning("%s: give each cluster a location of its own", conflict)
+        if unshared and not self._unshared:
+            _log.warning("%s", unshared)
+        self._conflict, self._unshared = conflict, unshared
+        self._misplaced_since = min(self._misplaced_since, monotonic()) if conflict or unshared else math.inf
 
     async def _is_misleading(self, newest: Listed) -> bool:
         """Whether a restore would take a copy's state for this cluster's. A new backup reveals that."""
@@ -203,7 +289,7 @@ class BackupSchedule:
             # A backup that has appeared since the last look is no older than that, whatever its date says.
             earliest = self._looked_at if self._newest and newest > self._newest else -math.inf
             self._covered, self._written_at = newest.log_index, max(monotonic() - _age_of(newest), earliest)
-            self._due_since = None
+            self._due_since, self._write_pause = None, 0.0
         self._newest, self._content = newest, content
         self._note_if_due()
 
@@ -246,6 +332,7 @@ class BackupSchedule:
         if not await store.call(store.add, new, source, label, self._runtime.node_id):
             return
         _log.info("wrote the backup %s", store.path_of(new.name))
+        send(self._runtime, Found(new.name), self._runtime.others)
         self._newest, self._content, self._due_since = new, source.footer.stored, None
         self._covered, self._written_at = new.log_index, began
         try:

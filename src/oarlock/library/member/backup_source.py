@@ -52,7 +52,9 @@ class StoreSource:
 
         async def watch() -> None:
             while True:
-                self.offer = await store.call(self._read_offer)
+                former, self.offer = self.offer, await store.call(self._read_offer)
+                if self.offer == Offer() != former:
+                    self._warn_of_empty_start()
                 listed.set()
                 await asyncio.sleep(_LIST_SECONDS)
 
@@ -64,6 +66,15 @@ class StoreSource:
         finally:
             task.cancel()
             store.close()
+
+    def _warn_of_empty_start(self) -> None:
+        if self._settings.restore and (self._origin.members or self._origin.bootstrap_expect):
+            _log.warning(
+                "this member has no data, and has found no backup in %s. Unless other members have data, the "
+                "cluster begins empty. If it is not new, stop all members, move their new data directories "
+                "away, and correct the location",
+                self._store.name,
+            )
 
     def _read_offer(self) -> Offer:
         try:
@@ -77,15 +88,10 @@ class StoreSource:
 
     def _refusal(self, newest: Listed, catalog: Catalog) -> str:
         """Return why the newest backup is not to be restored, or ""."""
-        store, conflict, own = self._store, catalog.conflict(), Site.of_member(self._origin)
-        if not conflict and (rival := store.rival_of(newest, catalog, own)):
-            conflict = (
-                f"has {newest.name} as its newest backup, which may be a copy's, because its cluster had "
-                f"other addresses or another cluster_token than that of {rival.name}"
-            )
-        if conflict:
+        store, own = self._store, Site.of_member(self._origin)
+        if conflict := store.conflict(catalog, own):
             return (
-                f"{store.name} {conflict}. {_VOLUMES}. Otherwise, compare them with `oarlock inspect`, "
+                f"{conflict}. {_VOLUMES}. Otherwise, compare them with `oarlock inspect`, "
                 f"and move the wrong cluster's files away, or {_BY_HAND}"
             )
         path = store.path_of(newest.name)
