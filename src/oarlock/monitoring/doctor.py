@@ -363,13 +363,14 @@ def _snapshots(view: ClusterView) -> Iterator[Finding]:
 def _backups(view: ClusterView) -> Iterator[Finding]:
     known = {it.id: it.machine.backups for it in view.participating if it.machine and it.machine.backups}
     for member, backups in known.items():
-        if backups.overdue:
-            cause = backups.problem or "it is still being written, or no member can take it"
-            text = f"on {view.name(member)}, a backup is overdue by {backups.overdue:.0f} s: {cause}"
+        if backups.overdue and (backups.problem or not backups.conflict):
+            cause = backups.problem or "one is overdue: it is still being written, or no member can take it"
+            state = f"the backups have been unfit for a restore for {backups.overdue:.0f} s"
+            text = f"on {view.name(member)}, {state}: {cause}"
             yield warning(text, "fix the cause, and use `oarlock replica backup` meanwhile", member)
         elif backups.problem:
             text = f"{view.name(member)} has a problem with the backups: {backups.problem}"
-            yield info(text, "no backup is overdue yet: fix the cause", member)
+            yield info(text, "a restore does not depend on it yet: fix the cause", member)
     if conflict := max((each.conflict for each in known.values()), default=""):
         advice = "give each cluster a location of its own, and move the other one's files away"
         yield warning(f"no automatic restore is possible, because {conflict}", advice)
