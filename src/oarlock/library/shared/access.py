@@ -130,7 +130,7 @@ class SharedLink(PooledLink):
     def outage(self) -> str:
         status = None if (update := self.update) is None else update.status
         build = status.machine.build if status and status.leader and status.machine else None
-        return (build and build.outage) or super().outage()
+        return (build and build.outage) or (status and status.waiting) or super().outage()
 
     async def _stay_connected(self) -> None:
         attempts, pause = 0, _PAUSE_SECONDS
