@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+from typing import Any
 
 from sqlalchemy import Connection, Engine, event
 
@@ -46,7 +47,7 @@ def _running_method() -> tuple[SqliteMachine, str] | None:
     frame = inspect.currentframe()
     while frame is not None:
         code = frame.f_code
-        first = frame.f_locals.get(code.co_varnames[0]) if code.co_argcount else None
+        first: Any = frame.f_locals.get(code.co_varnames[0]) if code.co_argcount else None
         if issubclass(type(first), SqliteMachine) and kind_of(getattr(type(first), code.co_name, None)):
             return first, code.co_name
         frame = frame.f_back
