@@ -355,7 +355,7 @@ class Applier:
                 results = error
             self._task = None
             if self._stopped:
-                return
+                return self._note_last_batch(ready.committed[-1].index)
             if isinstance(results, IncompatibleCode):
                 self.halt(results)
                 self._hold(ready)
@@ -369,6 +369,13 @@ class Applier:
             self._task = None
             self.host.fail(error)
         self.host.wake()
+
+    def _note_last_batch(self, index: Index) -> None:
+        """Keep the snapshot of a stopping member from having a state that is ahead of its index."""
+        if self.machine.applied_index == index:
+            self.raft.applied(index)
+        else:
+            self.halted = Busy("it has stopped in the middle of a batch")
 
     async def _apply_blocked(
         self, obstacle: TakesLong | DiskFull, commands: list[Command], index: Index

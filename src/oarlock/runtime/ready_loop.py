@@ -32,6 +32,7 @@ from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.conditions import ConditionWaiters
+from oarlock.runtime.drain import Drain
 from oarlock.runtime.gathering import Gathering
 from oarlock.runtime.leader_changes import LeaderChangeLogger
 from oarlock.runtime.metrics import RuntimeMetrics
@@ -69,6 +70,7 @@ class ReadyLoop:
             `on_fork` callback, this member stops when it finds that the leader lacks committed entries.
         is_watched: returns whether clients watch the state machine for changes.
         sequencer: runs commands before they are logged, if the state is a database.
+        drain: holds those commands back while a member stops.
     """
 
     raft: Raft
@@ -87,6 +89,7 @@ class ReadyLoop:
     on_fork: Callable[[int, LogForked], None] | None = None
     is_watched: Callable[[], bool] = lambda: True
     sequencer: Sequencer | None = None
+    drain: Drain | None = None
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
@@ -195,7 +198,7 @@ class ReadyLoop:
     def _propose(self, now: float, *, sends: bool) -> None:
         if sends:
             self.proposals.send(self.raft, now)
-        if self.sequencer is not None:
+        if self.sequencer is not None and not (self.drain and self.drain.holds_calls(now)):
             self.sequencer.advance(now)
         if sends:
             self._gathering.sent(now)

@@ -67,19 +67,23 @@ async def recover(
     machine: Machine,
     initial: Configuration | None,
     in_thread: InThread,
+    is_kept: Callable[[StoredSnapshot], bool] | None = None,
 ) -> InitialState:
     """Load log and snapshot, make them consistent, and restore the state machine if necessary.
 
     Args:
         initial: the configuration with which to bootstrap the cluster if nothing is stored. If `initial` is
             None, a member with an empty log waits until a leader sends it the log.
+        is_kept: for `DiskSnapshots` only. It returns whether the state machine has the data of a snapshot on
+            its disk already. The caller then has to check the snapshot's file.
 
     Raises:
         StorageError: the stored data cannot be used. The message names the file and the problem.
         UsageError: the storage does not belong to an initial member.
     """
     recovered = log.load()
-    stored = None if snapshots is None else await in_thread(snapshots.load)
+    arguments = () if is_kept is None else (is_kept,)
+    stored = None if snapshots is None else await in_thread(snapshots.load, *arguments)
     if stored is None and not recovered.entries and not recovered.base.index:
         return await _first_start(log, recovered, initial)
     if stored is None:

@@ -14,6 +14,7 @@ import msgspec
 
 from oarlock.errors import Busy, NoRoom, OarlockError, RequestError, Stopped, StorageError, UsageError
 from oarlock.machine import Machine
+from oarlock.machine.backends.keeper import Keeper
 from oarlock.machine.executed.executor import Executor, may_overtake
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
@@ -23,6 +24,7 @@ from oarlock.runtime.apply_pace import ApplyPace
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents, EventHistory
 from oarlock.runtime.conditions import ConditionWaiters
+from oarlock.runtime.drain import Drain
 from oarlock.runtime.failure_detector import FailureDetector
 from oarlock.runtime.handovers import Departure, Handovers
 from oarlock.runtime.leader_changes import member_name
@@ -97,7 +99,8 @@ class Runtime:
         departure: what is known about this member's coming stop.
         explain_timeout: returns the reason why membership changes time out, if it is known.
         has_requests: whether this member was given a client's command since its start.
-        snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
+        snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing. A
+            database only gets one if its rows have changed, and is kept for that start.
     """
 
     def __init__(
@@ -142,6 +145,9 @@ class Runtime:
         self._paused, self._paused_until = "", 0.0
         self._loop = loop = asyncio.get_running_loop()
         self._machine = machine
+        self._keeper: Keeper | None = getattr(machine, "keeper", None)
+        self._is_state_kept = False
+        """Whether the start has used a kept database, instead of reading its snapshot."""
         self._config = config
         self._initial = initial
         self._storage = storage
@@ -168,6 +174,7 @@ class Runtime:
         # These are created by `start`, around the recovered state:
         self._ready_loop: ReadyLoop | None = None
         self.sequencer: Sequencer | None = None
+        self._drain: Drain | None = None
         self._changes: ChangeRequests
         self._handovers: Handovers
         self._addresses: PeerAddresses
@@ -222,7 +229,8 @@ class Runtime:
             UsageError: the storage does not belong to an initial member.
         """
         snapshots = self._snapshot_storage
-        start = await recover(self._storage, snapshots, self._machine, self._initial, self._host.in_thread)
+        is_kept = self._claim_kept_state if self._keeper and self._keeper.has_copy else None
+        start = await recover(self._storage, snapshots, self._machine, self._initial, self.in_thread, is_kept)
         if self._closed:
             raise Stopped("the member was closed while it was starting")
         if snapshots is not None and not self._machine.can_snapshot:
@@ -231,6 +239,8 @@ class Runtime:
             )
             snapshots = None
         ready_loop = self._assemble(start, snapshots)
+        if self._is_state_kept and start.snapshot is not None:
+            self._snapshots.check_data(start.snapshot)
         if start.unreadable is not None:
             self.halt(start.unreadable)
         del start  # the core has its own copy of the log, and trims it
@@ -243,6 +253,17 @@ class Runtime:
             self._transport.serve_snapshots(self._group, self._snapshots.open)
         ready_loop.schedule()
         self._updating_entry = self.spawn(self.own_entry.run())
+
+    def _claim_kept_state(self, stored: StoredSnapshot) -> bool:
+        self._is_state_kept = self._keeper is not None and self._keeper.claim(self._name_of(stored))
+        return self._is_state_kept
+
+    def _name_of(self, stored: StoredSnapshot) -> str:
+        """Identify a snapshot for the `Keeper`. A recovery or a replacement changes one of the two IDs."""
+        return (
+            f"cluster {self.cluster_id:x}, member {self.node_id:x}, index {stored.snapshot.index}, "
+            f"term {stored.snapshot.term}, size {stored.size}, checksum {stored.checksum:08x}"
+        )
 
     async def _begin(self) -> None:
         """Start participating once the peers have confirmed that this member has not lost its data."""
@@ -343,6 +364,7 @@ class Runtime:
         )
         if executor is not None:
             self.sequencer = Sequencer(raft, host, applier, executor, self.limits.command_timeout, self.leave)
+            self._drain = Drain(raft, host, self.out_of_band)
             self._proposals.is_urgent = may_overtake
         self._ready_loop = ReadyLoop(
             raft,
@@ -360,12 +382,17 @@ class Runtime:
             on_configuration=self._on_configuration,
             on_failure=self._on_failure,
             sequencer=self.sequencer,
+            drain=self._drain,
             on_fork=None if self._admission is None else self._admission.forked,
         )
         return self._ready_loop
 
     async def close(self) -> None:
         """Stop the member. Pending requests fail with `Stopped`. The stored data is kept. Idempotent."""
+        is_active = self.sequencer is not None and self.sequencer.is_active
+        drain = self._drain if self.snapshot_at_close and is_active else None
+        if drain is not None and not self._closed:
+            await drain.learn_commits(self._is_sound)
         if self._closed:
             return
         self._closed = True
@@ -380,6 +407,8 @@ class Runtime:
                 self._progress_observers.remove(self._on_progress)
             if self._failure_detector is not None:
                 self._failure_detector.stop()
+            if drain is not None:
+                await drain.apply_commits(self._is_sound)
             await self._ready_loop.close()
             self._addresses.close()
             for task in (self._updating_entry, self._following_priorities):
@@ -389,21 +418,49 @@ class Runtime:
             await self._fetching.close()
             await self._write_last_snapshot()
             await self._snapshots.close()
+            await self._keep_state()
         self._proposals.close()
         self._reads.close()
         await self._storage.close()
 
+    def _is_sound(self) -> bool:
+        is_trusted = self.halted is None and not self.raft.unverified
+        return is_trusted and not (self.failed.done() or self.removed.done())
+
     async def _write_last_snapshot(self) -> None:
-        sound = self.halted is None and not self.raft.unverified
-        if not sound or self.failed.done() or self.removed.done():
+        snapshots = self._snapshots
+        if not self._is_sound():
             return
-        await self._snapshots.check_file()
-        if self.snapshot_at_close or self._snapshots.needs_replacement:
-            self._snapshots.retry()  # There will be no later attempt.
-            self._proposals.close()  # callers need not wait for the snapshot
-            self._reads.close()
+        self._proposals.close()  # callers need not wait for the snapshot
+        self._reads.close()
+        snapshots.is_hurried = True
+        if self._keeper is not None:
+            self._keeper.is_stopping = True
+        if not self._wants_last_snapshot():
+            await snapshots.data_checked()  # The next start depends on the snapshot that there is.
+        await snapshots.check_file()
+        if self._wants_last_snapshot():
+            await self._snapshot_written()  # One that has begun earlier may be enough.
+        if self._wants_last_snapshot():
+            snapshots.retry()  # There will be no later attempt.
             with suppress(StorageError):  # already reported, and the Raft log has everything
                 await self._snapshot_now()
+
+    def _wants_last_snapshot(self) -> bool:
+        keeper, newest = self._keeper, self._snapshots.newest
+        if self._snapshots.needs_replacement:
+            return True
+        if keeper is None or not self.snapshot_at_close:
+            return self.snapshot_at_close
+        is_covered = newest is not None and keeper.is_covered_by(newest.snapshot.index)
+        return not (is_covered or keeper.has_wrong_rows)
+
+    async def _keep_state(self) -> None:
+        """Leave a database to the next start, unless there is any doubt about it."""
+        keeper, stored = self._keeper, self._snapshots.newest
+        is_disputed = self.difference is not None and not self.difference.settled
+        if keeper and stored and self.snapshot_at_close and self._is_sound() and not is_disputed:
+            await self.in_thread(keeper.keep, stored.snapshot.index, self._name_of(stored))
 
     # ---- Requests
 
@@ -572,11 +629,6 @@ class Runtime:
     async def _snapshot_written(self) -> None:
         while self._snapshots.writing:  # noqa: ASYNC110 - the ready loop is stopped during shutdown
             await asyncio.sleep(_POLL_SECONDS)
-
-    @property
-    def uncovered_bytes(self) -> int:
-        """The size of the applied entries that no snapshot covers."""
-        return self._snapshots.uncovered_bytes
 
     def disk_capacity(self, size: int) -> float:
         """Return the largest state for which the disk has room: see `SnapshotWriter.disk_capacity`."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from itertools import chain
@@ -21,6 +20,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, Busy, DiskFailure, IncompatibleCode, UsageError
+from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.machine.backends.base import Backend, Dispatch, Pin, QueryInterrupted, Upgrades
 from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
@@ -37,6 +37,7 @@ from oarlock.machine.versions import SWITCH, NewerVersion, at_version, declared_
 from oarlock.sqlite.calls import run_call
 from oarlock.sqlite.capture import DatabaseCapture
 from oarlock.sqlite.connection import disk_failure
+from oarlock.sqlite.keeper import SqliteKeeper
 from oarlock.sqlite.pin import DatabasePin
 from oarlock.sqlite.recording import FRAGMENT_BYTES
 from oarlock.sqlite.schema import check_unedited, quoted
@@ -44,6 +45,7 @@ from oarlock.sqlite.spool import Spool
 from oarlock.sqlite.statement_log import SqliteLog
 from oarlock.sqlite.store import Store
 from oarlock.sqlite.upgrade_checksums import record_of, review
+from oarlock.sqlite.working_copy import WorkingCopy
 
 T = TypeVar("T")
 
@@ -52,6 +54,8 @@ _log = logging.getLogger("oarlock.library")
 _MAGIC, _MAGIC_OF_0_7 = b"\xc1\x05", b"\xc1\x03"
 """A byte that MessagePack never uses, and the format number. A low-level `Machine` has 1, 2 and 4."""
 _SIZE_BYTES = 4
+_EXIT_SECONDS = 600.0
+"""How long a program that exits without closing its member waits for the last snapshot."""
 _SWITCH_NAME = msgspec.msgpack.encode(SWITCH)
 
 
@@ -90,18 +94,19 @@ class SqliteBackend(Backend):
         """Whether the database is ahead of the applied index, so that it must not be captured."""
         self._has_migrated = False
         self.statement_log: SqliteLog = SqliteLog(store)
+        self.keeper: SqliteKeeper = SqliteKeeper(store, self.engine)
 
     @property
     def is_busy(self) -> bool:
         return self._is_busy and not self.statement_log.has_diverged  # Such a state goes into quarantine.
 
-    def disk_bytes(self) -> int:
-        with suppress(OSError):
-            return sum(each.stat().st_size for each in self.store.copy.directory.iterdir())
-        return 0
-
     def open(self, data_dir: str | None, *, is_new: bool) -> None:
-        self.store.open(None if data_dir is None else Path(data_dir), is_new=is_new)
+        path, keeper = None if data_dir is None else Path(data_dir), self.keeper
+        # An operator who skips an entry is repairing something, and should get a database from scratch.
+        keeper.look_in(None if is_new or declared_by(type(self.machine)).skip else path)
+        self.store.open(path, is_new=is_new, spares=None if keeper.found is None else keeper.found.directory)
+        if path is not None:
+            allow_at_exit(_EXIT_SECONDS)
 
     def check_directory(self, data_dir: str) -> None:
         self.store.check_directory(Path(data_dir))
@@ -144,6 +149,7 @@ class SqliteBackend(Backend):
     def apply(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> list[Any]:
         self.check_storage()
         if commands and not self.store.is_used:
+            self.keeper.discard()
             self.store.mark_used()
         if commands and commands[0].term != self.statement_log.fragment_term:
             self.statement_log.fragments = None
@@ -176,6 +182,8 @@ class SqliteBackend(Backend):
                 results += dispatch(commands, applied_index)
         else:
             results += dispatch(commands, applied_index)
+        if applied_index:
+            self.keeper.note_applied(applied_index)
         if copy.space.note_batch(began):
             copy.give_space_back()
             if copy.space.is_rebuild_due():
@@ -259,12 +267,13 @@ class SqliteBackend(Backend):
         if extensions.level >= Since.STATEMENTS or log.fragments is not None:
             magic = _MAGIC
         head = msgspec.msgpack.encode(fields)
-        return self._capture(chain([magic + len(head).to_bytes(_SIZE_BYTES) + head], fragments))
+        beginning = chain([magic + len(head).to_bytes(_SIZE_BYTES) + head], fragments)
+        return self._capture(beginning, in_place=self.keeper.is_stopping)
 
     def capture_state(self, level: int) -> Checkable | None:
         return None if self.store.is_provisional else self._capture()
 
-    def _capture(self, head: Iterable[bytes] = ()) -> DatabaseCapture:
+    def _capture(self, head: Iterable[bytes] = (), *, in_place: bool = False) -> DatabaseCapture:
         if (failure := self.store.copy.failure) is not None:
             raise CaptureFailed(str(failure)) from failure
         if self.is_busy:
@@ -273,10 +282,11 @@ class SqliteBackend(Backend):
             self.store.copy.give_space_back()  # Another capture may have prevented it after the last batch.
         except DiskFailure as error:
             raise CaptureFailed(str(error)) from error
-        return DatabaseCapture(self.store.copy, head)
+        return DatabaseCapture(self.store.copy, head, in_place=in_place)
 
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         label, code_version = self.store.label, declared_by(type(self.machine)).version
+        is_kept = self.keeper.take_claim()
         try:
             head, database = split_snapshot(iter(chunks))
         except DECODE_ERRORS as error:
@@ -288,23 +298,29 @@ class SqliteBackend(Backend):
             )
         check_unedited(label, self.store.schema, head.schema)
         fragments, database = self._read_fragments(head.fragment_bytes, database)
+        copy = (self.keeper.adopt() if is_kept else None) or self._load(database, head.engine)
+        copy.give_space_back()
+        return DecodedSnapshot(
+            Sessions.from_records(head.now, head.sessions),
+            (copy, head.upgrades, fragments, head.fragment_term, head.engine),
+            head.version,
+            extensions=head.extensions,
+            decimal=head.decimal,
+        )
+
+    def _load(self, database: Iterable[bytes], engine: str) -> WorkingCopy:
+        """Create a working copy from a database that some SQLite has written."""
+        self.keeper.discard()  # The disk may not have room for both.
         copy = self.store.load(database)
-        if head.engine != self.engine:
+        if engine != self.engine:
             try:
                 copy.adopt_from_other_sqlite()
             except sqlite3.Error as error:
                 copy.close()
                 raise IncompatibleCode(
-                    f"{self.engine} cannot rebuild the indexes of {label} ({error}): run {head.engine}"
+                    f"{self.engine} cannot rebuild the indexes of {self.store.label} ({error}): run {engine}"
                 ) from None
-        copy.give_space_back()
-        return DecodedSnapshot(
-            Sessions.from_records(head.now, head.sessions),
-            (copy, head.upgrades, fragments, head.fragment_term),
-            head.version,
-            extensions=head.extensions,
-            decimal=head.decimal,
-        )
+        return copy
 
     def _read_fragments(self, size: int, chunks: Iterator[bytes]) -> tuple[Spool | None, Iterator[bytes]]:
         """Return the first bytes of some chunks, and the remaining chunks."""
@@ -324,8 +340,9 @@ class SqliteBackend(Backend):
     def install(self, prepared: DecodedSnapshot, applied_index: int, *, used: bool) -> None:
         self.store.mark_used()
         log = self.statement_log
-        copy, log.upgrades, log.fragments, log.fragment_term = prepared.state
+        copy, log.upgrades, log.fragments, log.fragment_term, self.snapshot_engine = prepared.state
         self.store.replace(copy)
+        self.keeper.note_installed(applied_index)
         self._is_busy = log.has_diverged = False
         self._review_upgrades(prepared.version)
 

@@ -2,7 +2,7 @@
 
 A read transaction keeps that state. SQLite's WAL grows with every command for as long as one is open. So the
 thread first copies the database at full speed, and then does the slow work on the copy. All long steps run
-inside SQLite, without the GIL.
+inside SQLite, without the GIL. A member that stops runs no more commands, so its last snapshot needs no copy.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
 _CHUNK_BYTES = 1 << 20
 _STEP_PAGES = 4096
 """How many pages are copied before the thread looks whether the capture is still wanted."""
+_MODE_BYTES, _WITHOUT_WAL = slice(18, 20), b"\1\1"
+"""Where the header of a database says whether it has a WAL, and what it says if it has none."""
 
 
 class DatabaseCapture:
@@ -34,6 +36,7 @@ class DatabaseCapture:
 
     Args:
         head: What precedes the database in a snapshot.
+        in_place: Whether `chunks` reads the working copy itself, because no command will follow.
 
     Attributes:
         disk_bytes: The room that is needed for the copy, and for a snapshot or the scratch table of the
@@ -43,8 +46,8 @@ class DatabaseCapture:
     omissions = ()
     verified = True
 
-    def __init__(self, source: WorkingCopy, head: Iterable[bytes] = ()) -> None:
-        self._source, self._head = source, head
+    def __init__(self, source: WorkingCopy, head: Iterable[bytes] = (), *, in_place: bool = False) -> None:
+        self._source, self._head, self._in_place = source, head, in_place
         self._is_closed = False
         with self._reporting(), ExitStack() as held:
             held.enter_context(source.write_back)
@@ -52,12 +55,44 @@ class DatabaseCapture:
             reader.execute("begin")
             [(pages,)] = reader.execute("pragma page_count")
             [(page_bytes,)] = reader.execute("pragma page_size")
-            self.disk_bytes = 2 * pages * page_bytes
+            self._size = pages * page_bytes
+            self.disk_bytes = self._size if in_place else 2 * self._size
             source.holds.add(reader)
             held.callback(source.holds.discard, reader)
             self._held = Resources(held.pop_all())
 
     def chunks(self) -> Iterator[bytes]:
+        if self._in_place and self._has_emptied_wal():
+            return self._chunks_in_place()
+        self.disk_bytes = 2 * self._size
+        return self._chunks_of_copy()
+
+    def _has_emptied_wal(self) -> bool:
+        """Move the WAL's pages into the file, and return whether that now has exactly the captured state.
+
+        No checkpoint goes beyond the state of an open read transaction, so the file then stays as it is.
+        """
+        with self._reporting(), closing(connect(self._source.path)) as connection:
+            [(is_busy, pages, moved)] = connection.execute("pragma wal_checkpoint(passive)")
+        return not is_busy and pages == moved
+
+    def _chunks_in_place(self) -> Iterator[bytes]:
+        source = self._source
+        if (held := self._held.take()) is None:
+            raise CaptureFailed("the capture was abandoned")
+        with self._reporting(), held:
+            self._check_progress(source.path, self._size)
+            check_pages(source.path)
+            yield from self._head
+            for offset in range(0, self._size, _CHUNK_BYTES):
+                self._check_progress(source.path, 0)
+                size = min(_CHUNK_BYTES, self._size - offset)
+                if len(chunk := source.write_back.read(offset, size)) != size:
+                    raise OSError("its file is too short")
+                yield chunk if offset else _without_wal(chunk)
+            source.check_write_back()  # This follows the reading, to cover every page.
+
+    def _chunks_of_copy(self) -> Iterator[bytes]:
         with self._source.write_back, self._copied() as path:
             self._source.check_write_back()  # This follows the copying, to cover every page that it has read.
             check_pages(path)
@@ -119,7 +154,16 @@ class DatabaseCapture:
         try:
             yield
         except (OSError, sqlite3.Error) as error:
+            if getattr(error, "errno", None) != errno.ENOSPC:
+                self._source.doubt()
             raise CaptureFailed(f"cannot copy {self._source.path}: {error}") from error
+
+
+def _without_wal(beginning: bytes) -> bytes:
+    """Change the header of a database, so that it is that of a copy."""
+    changed = bytearray(beginning)
+    changed[_MODE_BYTES] = _WITHOUT_WAL
+    return bytes(changed)
 
 
 def check_pages(path: Path) -> None:

@@ -119,10 +119,12 @@ class SqliteLog:
         def run_statements() -> bytes:
             for frame in frames_in(fragments, entry.body):
                 for each in statements_of(frame, memoryview(entry.call)):
+                    copy.is_written = True
                     if difference := copy.writer.replay(frame.texts[each.text], each):
                         raise self._diverged(index, f"{frame.texts[each.text]!r:.200}: {difference}")
             return frame.result
 
+        copy.is_written |= entry.subject is not Subject.COMMAND
         try:
             return copy.replay(run_statements, migrates=entry.subject is not Subject.COMMAND)
         except sqlite3.IntegrityError as error:

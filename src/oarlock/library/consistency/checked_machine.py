@@ -93,7 +93,7 @@ class CheckedMachine:
         self.gate = BuildGate(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
         if build is not None:
             adapter.may_execute = self.gate.may_execute
-        self.executor = adapter.executor
+        self.executor, self.keeper = adapter.executor, adapter.backend.keeper
         if self.executor is not None:
             self.executor.is_fit = self.gate.is_fit_to_lead
         self.files: ChecksumFiles | None = None

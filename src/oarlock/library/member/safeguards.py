@@ -44,8 +44,6 @@ PEER_SECONDS = 3.0
 _FETCH_SECONDS = 30.0
 """How long it then waits for that peer to offer a snapshot."""
 _POLL_SECONDS = 0.05
-_SMALL_BYTES, _LOG_FACTOR = 4 << 20, 16
-"""A stopping member writes a snapshot of a database of up to this size, or this multiple of its log."""
 _RUNS_EVERYWHERE = (
     "this cluster still runs each command on every member, as Oarlock 0.7 does, so commands must be "
     "deterministic. Once all members run this release, call `upgrade()` or run `oarlock replica upgrade`"
@@ -259,17 +257,15 @@ class Safeguards:
             await shrinking.check(may_snapshot)
 
     def _prepare_close(self) -> None:
+        runtime, adapter, keeper = self._runtime, self._machine.adapter, self._machine.keeper
         self._machine.closing = True
-        self._runtime.snapshot_at_close &= self._may_snapshot() and not self._is_log_short()
-        if self._data_dir is not None and not (self._runtime.failed.done() or self._is_log_short()):
+        runtime.snapshot_at_close &= self._may_snapshot()
+        if adapter.logs_statements and self._covered() >= adapter.converted_at:
+            return  # Any code can replay this log, and the checksums would copy the whole database.
+        if keeper is not None:  # compat-level: 4, at which even an entry without effect depends on the code
+            keeper.changed_at = adapter.applied_index
+        if self._data_dir is not None and not runtime.failed.done():
             self._check.record_last()
-
-    def _is_log_short(self) -> bool:
-        """Whether any code can replay the log since the newest snapshot, at less cost than a new one."""
-        adapter = self._machine.adapter
-        if not adapter.logs_statements or self._covered() < max(adapter.converted_at, 1):
-            return False
-        return adapter.backend.disk_bytes() > max(_SMALL_BYTES, _LOG_FACTOR * self._runtime.uncovered_bytes)
 
     def spawn(self, parts: AsyncExitStack, task: Callable[[], Awaitable[None]]) -> None:
         """Run a background task until the exit stack is closed. If the task fails, the member stops."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol, TypeVar
 
+from oarlock.machine.backends.keeper import Keeper
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
@@ -91,7 +92,9 @@ class Backend(ABC):
             Commands then run through `transact`, and upgrades through `migrate`. Queries can use
             `interruptibly` and `pin`.
         statement_log: Records and replays the transactions of a database; None for other states.
+        keeper: Lets a database outlast a clean stop; None for other states.
         engine: The name and version of what executes the commands besides Python, or "".
+        snapshot_engine: The `engine` that has written the loaded snapshot, or "".
         is_derived: Whether `snapshot` and `restore` are derived from annotations.
         has_anchors: Whether a cache or a helper refers to an object of the state.
         no_snapshots: Why they could not be derived for a class that has neither, or "".
@@ -106,7 +109,8 @@ class Backend(ABC):
     may_take_long = False
     has_transactions = False
     statement_log: StatementLog | None = None
-    engine = ""
+    keeper: Keeper | None = None
+    engine = snapshot_engine = ""
     is_derived = False
     has_anchors = False
     no_snapshots = ""
@@ -146,10 +150,6 @@ class Backend(ABC):
     def is_busy(self) -> bool:
         """Whether a worker thread is applying an entry to a database, for which a capture has to wait."""
         return False
-
-    def disk_bytes(self) -> int:
-        """Return the size of a database, or 0."""
-        return 0
 
     def open(self, data_dir: str | None, *, is_new: bool) -> None:  # noqa: B027
         """Note the member's data directory, once it is locked. Raises `StorageError` or `UsageError`."""

@@ -1,0 +1,39 @@
+"""`Keeper`: lets a database outlast a clean stop, so that the next start need not copy it."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+
+class Keeper(Protocol):
+    """The optional attribute `keeper` of a state machine whose state is a file.
+
+    A snapshot's *name* is a text that differs for any other snapshot, member or cluster.
+
+    Attributes:
+        changed_at: An index since which no statement has been applied, and no snapshot installed.
+        is_stopping: Is set once nothing is applied any more, so that a capture may read the file itself.
+    """
+
+    changed_at: int
+    is_stopping: bool
+
+    @property
+    def has_copy(self) -> bool:
+        """Whether the previous run has left a copy, which has not been used yet."""
+
+    def claim(self, snapshot: str) -> bool:
+        """Return whether that copy equals the named snapshot, which the caller then has to prepare next."""
+
+    def note_wrong_rows(self) -> None:
+        """Note that other members have contradicted the rows."""
+
+    @property
+    def has_wrong_rows(self) -> bool:
+        """Whether they have, so that the log has to rebuild the database."""
+
+    def is_covered_by(self, index: int) -> bool:
+        """Whether the snapshot at an index, which this process has written or installed, has these rows."""
+
+    def keep(self, index: int, snapshot: str) -> None:
+        """Close the database and leave it to the next start, if it is sound and equals a snapshot. Blocks."""

@@ -1,0 +1,168 @@
+"""`Drain`: lets a member with a database stop without statements in its log that it has not applied.
+
+The next start may bring another SQLite, which would compute other rows from them. Under load, a follower
+always has such entries, because it stores an entry before it learns of its commit. And the last leader would
+log a batch that nobody commits until after the restart.
+
+So a stopping member tells the others. The leader then logs no statements until that member knows of all
+commits and has left, which takes about a round trip. It logs none afterwards either, unless a quorum remains.
+The calls wait in the `Sequencer` as usual. Raft's safety does not depend on any of this, and each wait ends
+by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+import msgspec
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.executed.entries import EXECUTED_PREFIX
+from oarlock.raft import Index, NodeId, Raft
+from oarlock.raft.leader_state import LeaderState
+from oarlock.raft.quorum import VoteResult, vote_result
+from oarlock.raft.types import NOBODY, EntryKind, Term
+from oarlock.runtime.out_of_band import OutOfBandChannel
+from oarlock.runtime.proposals import TAG_BYTES
+from oarlock.runtime.settings import Host
+
+_POLL_SECONDS = 0.005
+_DRAIN_TIMEOUTS = 1.0
+"""For how many election timeouts a member waits for the commits. A leader of Oarlock 0.8 does not answer."""
+_NOTICE_TIMEOUTS = 0.5
+"""For how many election timeouts a notice counts, and a member's last messages may follow it."""
+_APPLY_SECONDS = 10.0
+"""How long a stopping member goes on applying a backlog."""
+
+
+class Stopping(msgspec.Struct, frozen=True, tag="draining"):
+    """A member's notice that it is about to stop. It is repeated until the member leaves."""
+
+
+class LogEnd(msgspec.Struct, frozen=True, tag="log end"):
+    """The leader's answer, with an index after which it has logged no statements."""
+
+    term: Term
+    index: Index
+
+
+class Left(msgspec.Struct, frozen=True, tag="drained"):
+    """The last message of a stopping member."""
+
+
+class Drain:
+    """One member's part in its own stop, and in those of the others."""
+
+    def __init__(self, raft: Raft, host: Host, channel: OutOfBandChannel) -> None:
+        self._raft, self._host, self._channel = raft, host, channel
+        self._decode = msgpack_decoder(Stopping | LogEnd | Left).decode
+        self._is_stopping = False
+        self._log_end: LogEnd | None = None
+        self._noticed_at: dict[NodeId, float] = {}
+        self._left_at: dict[NodeId, float] = {}
+        channel.listeners.append(self._receive)
+
+    def _receive(self, sender: NodeId, data: bytes) -> None:
+        with suppress(*DECODE_ERRORS):  # Most messages are meant for another listener.
+            message = self._decode(data)
+            if sender in self._raft.configuration.ids:
+                self._handle(sender, message)
+
+    def _handle(self, sender: NodeId, message: Stopping | LogEnd | Left) -> None:
+        raft = self._raft
+        if isinstance(message, LogEnd):
+            self._log_end = message
+        elif isinstance(message, Left):
+            self._noticed_at.pop(sender, None)
+            self._left_at[sender] = self._host.clock()
+        else:
+            self._noticed_at[sender] = self._host.clock()
+            if raft.leading is not None:
+                raft.leading.awaited_by(sender, raft.log.last_index)
+                self._channel.send(msgspec.msgpack.encode(LogEnd(raft.term, raft.log.last_index)), [sender])
+        self._host.wake()
+
+    # ---- On the leader
+
+    def holds_calls(self, now: float) -> bool:
+        """Whether this member leads, and must log no statements for now."""
+        leading = self._raft.leading
+        if leading is None or not (self._is_stopping or self._noticed_at or self._left_at):
+            return False
+        seconds = _NOTICE_TIMEOUTS * self._raft.config.election_timeout
+        self._noticed_at = {peer: at for peer, at in self._noticed_at.items() if now < at + seconds}
+        self._left_at = {
+            peer: at
+            for peer, at in self._left_at.items()
+            if peer in leading.progress and self._heard_at(leading, peer) <= at + seconds
+        }
+        if self._is_stopping or self._noticed_at:
+            return True
+        return bool(self._left_at) and not self._has_quorum(leading, now)
+
+    def _heard_at(self, leading: LeaderState, peer: NodeId) -> float:
+        """Return when a peer has last answered. A new leader assumes that all have just done so."""
+        progress = leading.progress[peer]
+        return progress.heard_at if progress.match_index else float("-inf")
+
+    def _has_quorum(self, leading: LeaderState, now: float) -> bool:
+        raft = self._raft
+        present = {
+            peer: peer not in self._left_at and now - progress.active_at < raft.config.election_timeout
+            for peer, progress in leading.progress.items()
+        }
+        return vote_result(raft.configuration, present | {raft.id: True}) is VoteResult.WON
+
+    # ---- On the member that stops
+
+    async def learn_commits(self, is_sound: Callable[[], bool]) -> None:
+        """Wait until no statement in the log is uncommitted. The caller then has to stop receiving."""
+        raft, clock = self._raft, self._host.clock
+        self._is_stopping = True
+        deadline = clock() + _DRAIN_TIMEOUTS * raft.config.election_timeout
+        # A member that fetches a snapshot is far behind, and would only keep the leader waiting.
+        while is_sound() and raft.snapshots.fetching is None and clock() < deadline:
+            self._tell_others(Stopping())
+            if (leading := raft.leading) is not None:
+                for peer in leading.progress:
+                    leading.awaited_by(peer, raft.log.last_index)
+                self._host.wake()
+            await asyncio.sleep(_POLL_SECONDS)
+            if self._knows_commits():
+                break
+        self._tell_others(Left())
+
+    def _knows_commits(self) -> bool:
+        raft, end = self._raft, self._log_end
+        if self._has_statements(raft.commit_index, raft.log.last_index):
+            return False
+        if raft.leader_id in (NOBODY, raft.id):
+            return True
+        if end is not None and end.term == raft.term:
+            return raft.log.last_index >= end.index
+        has_left_at = self._left_at.get(raft.leader_id)
+        return has_left_at is not None and raft.timer.contact_at <= has_left_at
+
+    async def apply_commits(self, is_sound: Callable[[], bool]) -> None:
+        """Wait until the statements that are committed have been applied."""
+        raft, clock = self._raft, self._host.clock
+        deadline = clock() + _APPLY_SECONDS
+        while is_sound() and clock() < deadline:
+            if not self._has_statements(raft.applied_index, raft.commit_index):
+                break
+            await asyncio.sleep(_POLL_SECONDS)
+
+    def _has_statements(self, after: Index, last: Index) -> bool:
+        log = self._raft.log
+        entries = map(log.entry, range(max(after, log.base_index) + 1, last + 1))
+        return any(
+            each.kind is EntryKind.COMMAND and each.data.startswith(EXECUTED_PREFIX, TAG_BYTES)
+            for each in entries
+        )
+
+    def _tell_others(self, message: Stopping | Left) -> None:
+        others = [each for each in self._raft.configuration.ids if each != self._raft.id]
+        self._channel.send(msgspec.msgpack.encode(message), others)
