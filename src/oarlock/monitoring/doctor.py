@@ -17,6 +17,7 @@ from oarlock.monitoring.findings import critical, info, warning
 from oarlock.monitoring.health import long_command_problem
 from oarlock.monitoring.pause_findings import pause_findings
 from oarlock.monitoring.ready_findings import member_findings, usage_findings
+from oarlock.monitoring.sqlite_findings import MIXED_SQLITE, sqlite_findings
 from oarlock.raft.reasons import Reason
 from oarlock.runtime.status import (
     AlarmStatus,
@@ -57,6 +58,7 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _alarms,
         _differences,
         _machines,
+        sqlite_findings,
         _snapshots,
         _backups,
         _versions,
@@ -318,7 +320,8 @@ def _differences(view: ClusterView) -> Iterator[Finding]:
     found = [status.difference for status in view.participating if status.difference is not None]
     advice = (
         "a command must do the same on every member: correct it, and change its code only with "
-        "a new build or a declared version"
+        "a new build or a declared version. Tables can also differ after a disk fault, or after a change of "
+        "SQLite while the cluster was running"
     )
     for text in sorted({each.text for each in found}):
         if all(each.settled for each in found if each.text == text):
@@ -344,7 +347,8 @@ def _machines(view: ClusterView) -> Iterator[Finding]:
                 status.id,
             )
         for text in machine.warnings:
-            yield warning(f"on {name}, {text}", "correct the class", status.id)
+            if not text.startswith(MIXED_SQLITE):
+                yield warning(f"on {name}, {text}", "correct the class", status.id)
         if machine.quarantined:
             text = f"{name} keeps diverged states in quarantine: {', '.join(machine.quarantined)}"
             yield info(text, "they are backups: remove them if you do not need them", status.id)

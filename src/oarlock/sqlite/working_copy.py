@@ -127,7 +127,8 @@ class WorkingCopy:
     @property
     def is_in_doubt(self) -> bool:
         """Whether anything has hinted at damage, so that the file must not outlast this process."""
-        return self._is_in_doubt or self.has_wrong_rows or self.space.has_failed
+        has_failed = self.writer.has_seen_corruption or self.space.has_failed
+        return has_failed or self._is_in_doubt or self.has_wrong_rows
 
     def doubt(self) -> None:
         self._is_in_doubt = True
@@ -240,8 +241,9 @@ class WorkingCopy:
     def end_query(self, reader: Connection) -> None:
         reader.close_cursors()
         failure, reader.failure = reader.failure, None
-        if failure is not None:
+        if failure is not None or reader.has_seen_corruption:
             self.doubt()
+        if failure is not None:
             # A query that only lacks the room for a sort must not stop each member on which it is retried.
             if code_of(failure.__cause__ or failure) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_IOERR):
                 self.writer.failure = failure

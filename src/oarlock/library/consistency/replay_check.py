@@ -161,12 +161,13 @@ class ReplayCheck:
             self._report(text)  # The previous code cannot write the snapshot that a refusal would ask for.
         elif not self.needs_no_code:
             self._warn_of_other_python()
-        elif self._adapter.changed_at > self.equal_at:
-            _log.warning(
-                "the entries from index %d to %d were applied with another SQLite, and no checksum shows "
-                "that %s computes the same values. Write a snapshot before you change a member's SQLite",
-                *(self.equal_at + 1, index, self._adapter.backend.engine),
-            )
+        elif (keeper := self._adapter.backend.keeper) and keeper.changed_at > self.equal_at:
+            warn_of_other_sqlite(self.equal_at + 1, index, self._adapter.backend.engine)
+
+    @property
+    def earlier_python(self) -> str:
+        """The `Code.python` of the previous run, or "" if that has left no record."""
+        return "" if self._earlier is None else self._earlier.python
 
     @property
     def needs_no_code(self) -> bool:
@@ -268,8 +269,7 @@ class ReplayCheck:
         if self.needs_no_code:
             return (
                 "SQLite has changed. To keep what was acknowledged, start the member with the previous "
-                "SQLite, call `snapshot()`, and stop it. To accept the new outcome instead, remove "
-                f"{self._directory}"
+                f"SQLite, and stop it cleanly. To accept the new outcome instead, remove {self._directory}"
             )
         if not self._adapter.can_snapshot:
             first = "annotate the attributes in the body of the previous class, run it, and stop it cleanly"
@@ -288,6 +288,14 @@ class ReplayCheck:
             "run as they did, with oarlock.machine_version(). To accept the new outcome instead, remove "
             f"{self._directory}"
         )
+
+
+def warn_of_other_sqlite(first: int, last: int, engine: str) -> None:
+    _log.warning(
+        "the entries from index %d to %d were logged with another SQLite, and no checksum shows that %s "
+        "computes the same values from them. Before you change SQLite, stop all members cleanly",
+        *(first, last, engine),
+    )
 
 
 def state_sums(machine: MachineAdapter) -> StateSums:

@@ -25,6 +25,7 @@ from oarlock.library.member.admin_requests import serve_requests
 from oarlock.library.member.causes import decode_cause, encode_cause
 from oarlock.library.member.features import Features
 from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
+from oarlock.library.member.sqlite_versions import SqliteVersions
 from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
 from oarlock.machine.executed.entries import Diverged
 from oarlock.machine.levels import Since
@@ -85,6 +86,7 @@ class Safeguards:
         self._features = features
         self._rollout = rollout
         self._peers = peers
+        self._sqlite_versions = SqliteVersions(runtime, machine)
         machine.adapter.extensions.on_abandoned = AbandonedJobs(self._is_replaying).note
         self._check = ReplicaCheck(
             runtime,
@@ -139,7 +141,7 @@ class Safeguards:
         for task in tasks:
             self.spawn(parts, task)
         runtime.snapshot_at_close = self._data_dir is not None and self._machine.can_snapshot
-        parts.callback(self._prepare_close)
+        parts.callback(self.prepare_close)
 
     def _warn_of_chance(self) -> None:
         with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
@@ -256,7 +258,8 @@ class Safeguards:
                     budget.spend((await runtime.write_snapshot()).size)
             await shrinking.check(may_snapshot)
 
-    def _prepare_close(self) -> None:
+    def prepare_close(self) -> None:
+        """Decide what the next start will need. Call this before the runtime closes."""
         runtime, adapter, keeper = self._runtime, self._machine.adapter, self._machine.keeper
         self._machine.closing = True
         runtime.snapshot_at_close &= self._may_snapshot()
@@ -341,7 +344,7 @@ class Safeguards:
         machine, versions = self._machine.adapter, self._rollout.versions()
         newest = max([machine.code_version, *versions.values()])
         late = [name for name, version in versions.items() if version < newest]
-        problems = [self._machine.replay.problem]
+        problems = [self._machine.replay.problem, self._sqlite_versions.mixture()]
         if failure := self._rollout.failed_upgrade:
             problems.append(
                 f"{failure}. Nothing has changed: deploy a corrected upgrade, or correct the rows and "

@@ -1,0 +1,251 @@
+"""Members under load get another real version of SQLite, and a ledger outside has what they acknowledged."""
+
+from __future__ import annotations
+
+import json
+import os
+import queue
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from oarlock.server.processes import HOST, PortReservation
+from tests.older_release import RELEASE_0_8, environment_of
+from tests.polling import PATIENCE, insist
+
+pytestmark = pytest.mark.peers
+
+OLD, NEW = "3.40.0", "3.46.1"
+COMMANDS = "rounded summed returned whole"
+KEPT = "continuing with the database"
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    def claim() -> None:
+        assert condition()
+
+    insist(claim)
+
+
+def library(version: str) -> str:
+    if (path := shutil.which(f"libsqlite-{version}")) is None:
+        pytest.skip(f"needs SQLite {version}, which .ci/install-programs installs")
+    return path
+
+
+class Process:
+    """A running `shop_member`."""
+
+    def __init__(self, options: dict, environment: dict[str, str], log: Path, ledger: dict) -> None:
+        self._log, self._ledger, self._answers = log, ledger, queue.Queue()
+        program = [sys.executable, Path(__file__).with_name("shop_member.py"), json.dumps(options)]
+        with log.open("w") as errors:
+            self.popen = subprocess.Popen(
+                program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, env=environment
+            )
+        self._reading = threading.Thread(target=self._read)
+        self._reading.start()
+
+    def _read(self) -> None:
+        for line in self.popen.stdout:
+            kind, *rest = json.loads(line)
+            if kind == "order":
+                self._ledger[rest[0]] = rest[1]
+            else:
+                self._answers.put(rest[0])
+        self._answers.put("ended")
+
+    @property
+    def log(self) -> str:
+        return self._log.read_text()
+
+    def answer(self):
+        return self._answers.get(timeout=PATIENCE)
+
+    def ask(self, request: str):
+        self.popen.stdin.write(f"{request}\n".encode())
+        self.popen.stdin.flush()
+        return self.answer()
+
+    def totals(self) -> dict[str, float]:
+        found = []
+        wait_until(lambda: found.append(self.ask("totals")) or found[-1] is not None)
+        return found[-1]
+
+    def wait(self) -> int:
+        code = self.popen.wait(PATIENCE)
+        self._reading.join()
+        self.popen.stdin.close()
+        self.popen.stdout.close()
+        return code
+
+
+class Shops:
+    """The processes of one cluster, and what they have acknowledged."""
+
+    def __init__(self, directory: Path, ports: PortReservation) -> None:
+        self.directory, self.names = directory, "abc"
+        self.urls = {name: f"http://{HOST}:{ports.take()}" for name in "abcABC"}
+        self.ledger: dict[str, float] = {}
+        self.running: dict[str, Process] = {}
+        self.all: list[Process] = []
+
+    def launch(self, name: str, version: str, environment: dict | None = None, **options) -> Process:
+        options = {
+            "name": name,
+            "data_dir": str(self.directory / name),
+            "initial_cluster": {each: self.urls[each] for each in self.names},
+            "monitor": self.urls[name.upper()],
+        } | options
+        environment = os.environ | {"LD_PRELOAD": library(version)} | (environment or {})
+        self.all.append(Process(options, environment, self.directory / f"{len(self.all)}.log", self.ledger))
+        self.running[name] = self.all[-1]
+        return self.all[-1]
+
+    def start(self, names: str, version: str, environment: dict | None = None) -> None:
+        for process in [self.launch(each, version, environment) for each in names]:
+            assert process.answer() == version, process.log
+        wait_until(lambda: all(self.running[each].ask("healthy") for each in names))
+
+    def load(self, names: str, commands: str = COMMANDS) -> None:
+        for each in names:
+            self.running[each].ask(f"load {commands}")
+        self.wait_for_orders()
+
+    def wait_for_orders(self) -> None:
+        count = len(self.ledger) + 100
+        wait_until(lambda: len(self.ledger) >= count)
+
+    def stop(self, names: str) -> None:
+        for each in names:
+            self.running[each].popen.terminate()
+        for each in names:
+            assert self.running[each].wait() == 0, self.running[each].log
+
+    def check_ledger(self) -> None:
+        for process in self.running.values():
+            totals = process.totals()
+            assert {key: totals.get(key) for key in self.ledger} == self.ledger
+            for word in ("ERROR", "another SQLite", "quarantined"):
+                assert word not in process.log, process.log
+
+
+@pytest.fixture
+def shops(tmp_path: Path) -> Iterator[Shops]:
+    with closing(PortReservation()) as ports:
+        shops = Shops(tmp_path, ports)
+        yield shops
+        for each in shops.all:
+            each.popen.kill()
+            each.wait()
+
+
+@pytest.mark.parametrize("groups", [["abc"], ["a", "b", "c"]], ids=["at once", "in turn"])
+def test_stopping_all_members_under_load_changes_no_value(shops: Shops, groups: list[str]) -> None:
+    shops.start("abc", OLD)
+    for version in (NEW, OLD):
+        shops.load("abc")
+        for group in groups:
+            shops.stop(group)
+        shops.start("ab", version)  # The member that has stopped last comes last.
+        shops.start("c", version)
+        shops.check_ledger()
+
+
+def test_a_sole_member_keeps_its_values_through_a_failed_start_and_a_move(shops: Shops) -> None:
+    shops.names = "a"
+    shops.start("a", OLD)
+    shops.load("a")
+    shops.stop("a")
+    with socket.create_server((HOST, 0)) as taken:
+        failing = shops.launch("a", NEW, serve=f"http://{HOST}:{taken.getsockname()[1]}")
+        assert (failing.answer(), failing.wait()) == ("ended", 1)
+    shops.start("a", NEW)
+    shops.check_ledger()
+
+    shops.load("a")
+    shops.stop("a")
+    (moved := shops.directory / "moved").mkdir()
+    subprocess.run(["cp", "-r", shops.directory / "a", moved], check=True)
+    shops.directory = moved
+    shops.start("a", OLD)
+    shops.check_ledger()
+
+
+def test_a_rolling_change_is_reported_and_ends_with_one_state_or_with_a_report(shops: Shops) -> None:
+    shops.start("abc", OLD)
+    shops.load("abc", "rounded summed whole")
+    shops.stop("a")
+    shops.start("a", NEW)
+    mixture = f"different versions of SQLite: a has SQLite {NEW}, b has SQLite {OLD}, c has SQLite {OLD}"
+    wait_until(lambda: all(mixture in each.log for each in shops.running.values()))
+    doctor = [sys.executable, "-m", "oarlock", "doctor", "--endpoints", ",".join(map(shops.urls.get, "ABC"))]
+    said = " ".join(subprocess.run(doctor, capture_output=True, text=True).stdout.split())
+    assert said.count(mixture) == 1
+    assert "stop all members" in said
+
+    for name in "bc":
+        shops.wait_for_orders()
+        shops.stop(name)
+        shops.start(name, NEW)
+        shops.load(name, "rounded summed whole")
+    members = [*shops.running.values()]
+    for each in members:
+        each.ask("rest")
+
+    def has_ended() -> bool:
+        a, b, c = (each.totals() for each in members)
+        return a == b == c or all(each.ask("differs") for each in members)
+
+    wait_until(has_ended)
+
+
+def crash(shops: Shops, commands: str) -> None:
+    shops.names = "a"
+    shops.start("a", OLD)
+    shops.load("a", commands)
+    shops.running["a"].popen.kill()
+    shops.running["a"].wait()
+
+
+def test_a_replay_after_a_crash_warns_and_accepts_equal_rows(shops: Shops) -> None:
+    crash(shops, "whole")
+    shops.start("a", NEW)
+    process = shops.running["a"]
+    assert process.totals().items() >= shops.ledger.items()
+    assert "were logged with another SQLite" in process.log
+    assert "ERROR" not in process.log
+
+
+def test_a_replay_that_returns_other_rows_is_refused_until_the_old_sqlite_has_stopped(shops: Shops) -> None:
+    crash(shops, "returned")
+    refusing = shops.launch("a", NEW)
+    wait_until(lambda: "has another outcome here" in refusing.log)
+    refusing.popen.terminate()
+    refusing.wait()
+    shops.start("a", OLD)
+    shops.running["a"].totals()
+    shops.stop("a")
+    shops.start("a", NEW)
+    shops.check_ledger()
+
+
+def test_a_start_of_the_previous_release_in_between_loses_nothing(shops: Shops, tmp_path_factory) -> None:
+    shops.names = "a"
+    for environment in (None, environment_of(RELEASE_0_8, tmp_path_factory), None):
+        shops.start("a", OLD, environment)
+        assert len([*shops.directory.glob("a/sqlite/*/state.db")]) == 1
+        assert KEPT not in shops.running["a"].log
+        shops.check_ledger()
+        shops.load("a")
+        shops.stop("a")
+    shops.start("a", OLD)
+    assert KEPT in shops.running["a"].log
+    shops.check_ledger()
