@@ -138,6 +138,7 @@ class ObservedMachine:
         self.machine = machine
         self.gate = getattr(machine, "gate", None)
         self.executor = getattr(machine, "executor", None)
+        self.keeper = getattr(machine, "keeper", None)
         self._name = name
         self._checker = checker
         self._on_applied = on_applied

@@ -137,6 +137,7 @@ class SimMember(Application):
         """Whether the last process closed the store cleanly, or there is no store."""
         self._errors_before = 0
         self._rotten_before: list[BitFlip] = []
+        self._had_kept_copy = False
         self._clock_rate = 1.0
 
     @property
@@ -485,8 +486,10 @@ class SimMember(Application):
     def _check_corruption(self) -> None:
         """Check that the process has not accepted corrupt data during recovery."""
         there = self.disk.files.paths()
+        # With a kept database, the snapshot is read after the start, and replaced if it is damaged.
+        has_read_snapshot = not self._had_kept_copy
         for flip in self._rotten_before:
-            if flip.path in there:
+            if flip.path in there and (has_read_snapshot or flip.path.suffix != ".snap"):
                 self._on_bug(
                     f"{self.name}: started despite bit rot in {flip.path.name} at offset {flip.position}"
                 )
@@ -510,6 +513,8 @@ class SimMember(Application):
             self._store = cast("Store", machine)
         else:
             machine = self._setting.make_machine(self.directory if directory is None else directory.kv_dir)
+        keeper = getattr(machine, "keeper", None)
+        self._had_kept_copy = keeper is not None and keeper.has_copy
         self.machine = watched = self.observer.watch(self, machine)
         parts.callback(self._close_machine)
         return watched

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import os
 import tempfile
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -18,7 +19,7 @@ import msgspec
 
 from oarlock.errors import CommandFailed, IncompatibleCode, UsageError
 from oarlock.library.member.features import Features
-from oarlock.machine import Command, StateMachine
+from oarlock.machine import Command, Machine, StateMachine
 from oarlock.machine.executed.entries import (
     EXECUTED_PREFIX,
     FRAGMENT_PREFIX,
@@ -32,6 +33,7 @@ from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import NewerVersion
 from oarlock.runtime import runtime, sequencer
 from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.world import World
 from oarlock.sim.workloads.builds.members import BuildMember, BuildMembers
 from oarlock.sim.workloads.library_member import running_host
@@ -40,6 +42,7 @@ from oarlock.sim.workloads.statements.ledgers import LEDGERS, PLAIN_SCHEMA, Ledg
 from oarlock.sim.workloads.statements.turns import VirtualSequencer, VirtualThread
 from oarlock.sqlite import chance, recording
 from oarlock.sqlite.backend import SqliteBackend
+from oarlock.sqlite.working_copy import DATABASE
 
 READ, UPGRADE = "read", "upgrade"
 """The requests besides `Submit`."""
@@ -55,9 +58,18 @@ class LedgerMember(BuildMember):
         self.is_comparable = True
         self.thread = VirtualThread(asyncio.get_running_loop().time, partial(workload.ran, self))
         self._backend, self._counts = cast(SqliteBackend, self.adapter.backend), workload.statement_counts
+        self.keeper = self._backend.keeper
+
+    def prepare_close(self) -> None:
+        """Stop as a member with a data directory does, which the components lack here."""
+        if self.runtime is not None:
+            self.runtime.snapshot_at_close = True
+            self.components.safeguards.prepare_close()
 
     def digest(self) -> bytes | None:
         adapter, store = self.adapter, self._backend.store
+        if store.existing is None:  # It is kept for the next process.
+            return None
         if store.is_provisional or self.gate.unreadable or self._backend._is_busy:
             return None
         rows = [store.copy.execute(f"select * from {each}", ()).fetchall() for each in ("payments", "lines")]
@@ -68,6 +80,14 @@ class LedgerMember(BuildMember):
         sql = "select position, payment, fee, total / ?, stamp from payments order by position"
         found = self._backend.store.copy.execute(sql, (units_per_euro(self.adapter.version),))
         return [Row(*each) for each in found]
+
+    def prepare(self, chunks: Iterable[bytes]) -> Any:
+        found = self.keeper.found
+        file = found and (found.directory / DATABASE).stat()
+        prepared = super().prepare(chunks)
+        if file and not isinstance(prepared, IncompatibleCode):
+            self._counts["starts with a kept copy"] += os.path.samestat(file, prepared.state[0].path.stat())
+        return prepared
 
     def install(self, prepared: Any, applied_index: int) -> None:
         super().install(prepared, applied_index)
@@ -126,6 +146,17 @@ class LedgerMembers(BuildMembers):
 
     def _make_sequencer(self, *arguments: Any) -> VirtualSequencer:
         return VirtualSequencer(*arguments, thread=self.process_on(running_host()).thread)
+
+    def make_machine(self, directory: Path) -> Machine:
+        process = cast(LedgerMember, super().make_machine(directory))
+        if directory.name == "kv":  # A member without a disk gets another one, which does not exist.
+            process.adapter.backend.open(str(directory.parent), is_new=False)
+        return process
+
+    def member_started(self, member: SimMember) -> None:
+        super().member_started(member)
+        if member.runtime is not None and member.has_disk:
+            member.at_close(self.process_on(member.name).prepare_close)
 
     def make_process(self, machine: StateMachine, build: str) -> BuildMember:
         return LedgerMember(machine, build, self)
