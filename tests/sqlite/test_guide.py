@@ -32,7 +32,8 @@ def run_until_exported(directory: Path, number: int) -> None:
         assert (directory / f"transfers/{number}.txt").exists()
 
     def has_stopped() -> None:
-        assert not list(directory.glob("data/sqlite/*/state.db"))
+        assert any(directory.glob("data/sqlite/*/KEPT"))
+        assert not any(each.is_socket() for each in (directory / "data").iterdir())
 
     with subprocess.Popen([sys.executable, "program.py"], cwd=directory) as program:
         try:

@@ -295,16 +295,6 @@ async def test_a_member_whose_statement_differs_is_quarantined_and_repaired(
     assert len([*tmp_path.glob("*/contradicted/*.backup")]) == 1
 
 
-async def test_a_clean_stop_writes_no_large_database_for_a_short_log(cluster: Cluster, tmp_path: Any) -> None:
-    replica = await cluster.start(Till)
-    await replica.submit(Till.sql, "create table big as select zeroblob(5000000)")
-    await replica.snapshot()
-    snapshots, receipt = [*tmp_path.glob("a/snapshots/*")], await replica.submit(Till.pay)
-    await replica.close()
-    assert [*tmp_path.glob("a/snapshots/*")] == snapshots
-    assert await (await cluster.start(DearTill)).query(Till.receipts) == [receipt]
-
-
 @pytest.mark.parametrize("build", [None, "one"])
 async def test_an_existing_cluster_moves_by_upgrade_once_its_checksums_agree(
     cluster: Cluster, build: str | None, monkeypatch: pytest.MonkeyPatch

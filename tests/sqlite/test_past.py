@@ -81,11 +81,10 @@ class OtherRows(Diary, version=2):
 
 @pytest.fixture(scope="module")
 def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the directory of a member that was stopped cleanly, with a short log after its snapshot."""
+    """Return the directory of a member that has a short log after its snapshot."""
     data = tmp_path_factory.mktemp("past") / "a"
     with closing(PortReservation()) as ports, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(safeguards, "_SMALL_BYTES", 0)
-        patch.setattr(safeguards, "_LOG_FACTOR", 0)
+        patch.setattr(safeguards, "PAUSE_SECONDS", 3600)
         options = {"initial_cluster": f"a=http://{HOST}:{ports.take()}", "request_timeout": PATIENCE}
         with Replica(Diary(), name="a", data_dir=data, **options) as replica:
             replica.upgrade()
@@ -98,6 +97,7 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
                 replica.submit(command)
             replica.submit(Diary.store, 300_000)
             replica.submit(Diary.pay, 7)
+            replica._replica._access.started().snapshot_at_close = False
     return data
 
 

@@ -1,0 +1,336 @@
+"""A clean stop writes a snapshot, and the next start keeps the database only if it equals that snapshot."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sqlite3
+import threading
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock.library.member import safeguards
+from oarlock.sqlite import capture, statement_log
+from oarlock.sqlite.kept_copy import MARKER
+from oarlock.sqlite.store import Store
+from oarlock.storage import DiskSnapshots
+from tests.polling import PATIENCE, until
+from tests.sqlite.cluster import Cluster, close_without_snapshot
+from tests.sqlite.members import Bank, Script
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def only_last_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+
+
+@pytest.fixture
+def loads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+    """Has an item for each database that is written from a snapshot."""
+    found, load = [], Store.load
+
+    def counting(store: Store, chunks: Any) -> Any:
+        if chunks != ():
+            found.append(chunks)
+        return load(store, chunks)
+
+    monkeypatch.setattr(Store, "load", counting)
+    return found
+
+
+def snapshots(tmp_path: Path) -> list[Path]:
+    return sorted(tmp_path.glob("a/snapshots/*.snap"))
+
+
+def kept(tmp_path: Path, name: str = "a") -> Path | None:
+    return next((each.with_name("state.db") for each in tmp_path.glob(f"{name}/sqlite/*/{MARKER}")), None)
+
+
+async def stopped_bank(cluster: Cluster, note: str = "") -> None:
+    replica = await cluster.start(Bank)
+    await replica.submit(Bank.transfer, "ann", "bob", 5, note)
+    await replica.close()
+
+
+async def check_bank(replica: Any) -> None:
+    assert await replica.query(Bank.balances) == {"ann": 995, "bob": 1005, "eve": 1000}
+    assert await replica.query(Bank.last_id) == 1
+
+
+async def test_a_restart_copies_nothing_and_runs_no_statement(
+    cluster: Cluster, tmp_path: Path, loads: list[object], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replica = await cluster.start(Bank)
+    for _ in range(5):
+        await replica.submit(Bank.transfer, "ann", "bob", 1, "x" * 1_000_000)
+    await replica.snapshot()
+    await replica.submit(Bank.transfer, "bob", "eve", 1)
+    copying = capture.DatabaseCapture._chunks_of_copy
+    monkeypatch.setattr(capture.DatabaseCapture, "_chunks_of_copy", None)
+    await replica.close()
+    monkeypatch.setattr(capture.DatabaseCapture, "_chunks_of_copy", copying)
+    monkeypatch.setattr("oarlock.sqlite.writer.Writer.replay", None)
+
+    for rebuilds in (0, 1):
+        replica = await cluster.start(Bank)
+        assert kept(tmp_path) is None
+        assert await replica.query(Bank.balances) == {"ann": 995, "bob": 1004, "eve": 1001}
+        assert len(loads) == rebuilds
+        await replica.close()
+        kept(tmp_path).unlink()  # The snapshot has the same rows.
+
+
+async def test_entries_without_statements_need_no_snapshot_and_are_not_lost(
+    cluster: Cluster, tmp_path: Path, loads: list[object]
+) -> None:
+    await stopped_bank(cluster)
+    before, tokens = snapshots(tmp_path), []
+    for _ in range(3):
+        replica = await cluster.start(Bank)
+        async with replica.lock("books") as held:
+            tokens.append(held.token)
+        with pytest.raises(oarlock.CommandFailed):
+            await replica.submit(Bank.transfer, "ann", "bob", 5000)
+        await check_bank(replica)
+        await replica.close()
+    assert (snapshots(tmp_path), loads) == (before, [])
+    assert tokens[0] < tokens[1] < tokens[2]
+
+
+def edit(path: Path) -> None:
+    with closing(sqlite3.connect(path)) as database, database:
+        database.execute("update accounts set cents = 996 where name = 'ann'")
+
+
+def edit_and_hide(path: Path) -> None:
+    before = path.stat()
+    edit(path)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def overwrite(path: Path) -> None:
+    path.write_bytes(path.read_bytes().replace(b"ann", b"amy"))
+
+
+def truncate(path: Path) -> None:
+    before = path.stat()
+    os.truncate(path, before.st_size - 4096)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+CHANGES = {
+    "edited": edit,
+    "edited with its old time": edit_and_hide,
+    "overwritten": overwrite,
+    "truncated": truncate,
+    "deleted": Path.unlink,
+    "journal": lambda path: Path(f"{path}-journal").touch(),
+    "torn marker": lambda path: os.truncate(path.with_name(MARKER), 20),
+    "two copies": lambda path: shutil.copytree(path.parent, f"{path.parent}-2"),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+async def test_a_changed_copy_is_rebuilt(
+    cluster: Cluster, tmp_path: Path, loads: list[object], change: str
+) -> None:
+    await stopped_bank(cluster)
+    CHANGES[change](kept(tmp_path))
+    await check_bank(await cluster.start(Bank))
+    assert len(loads) == 1
+    assert len(os.listdir(tmp_path / "a/sqlite")) == len(["schema.sql", "the working copy"])
+
+
+async def test_the_copy_of_an_earlier_snapshot_is_rebuilt(cluster: Cluster, tmp_path: Path) -> None:
+    await stopped_bank(cluster)
+    earlier = shutil.copytree(tmp_path / "a/sqlite", tmp_path / "earlier")
+    replica = await cluster.start(Bank)
+    await replica.submit(Bank.transfer, "ann", "bob", 5)
+    await replica.close()
+    shutil.rmtree(tmp_path / "a/sqlite")
+    earlier.rename(tmp_path / "a/sqlite")
+    assert await (await cluster.start(Bank)).query(Bank.last_id) == 2
+    assert kept(tmp_path) is None
+
+
+class SkippingBank(Bank, skip=["999:0badc0de"]):
+    pass
+
+
+@pytest.mark.parametrize("cause", ["recovery", "skip", "another SQLite"])
+async def test_an_unusual_start_ignores_the_copy(
+    cluster: Cluster, tmp_path: Path, loads: list[object], monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    await stopped_bank(cluster)
+    if cause == "recovery":
+        oarlock.recover(tmp_path / "a", force=True)
+    elif cause == "another SQLite":
+        monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
+    await check_bank(await cluster.start(SkippingBank if cause == "skip" else Bank))
+    assert len(loads) == 1
+
+
+async def test_a_refused_start_leaves_the_copy(cluster: Cluster, loads: list[object]) -> None:
+    class Edited(Bank):
+        schema = Bank.schema + "create index by_source on audit (source)"
+
+    await stopped_bank(cluster)
+    with pytest.raises(oarlock.IncompatibleCode):
+        await cluster.start(Edited)
+    await check_bank(await cluster.start(Bank))
+    assert not loads
+
+
+@pytest.mark.parametrize("trouble", ["failure", "halt", "difference", "lost write", "no snapshot"])
+async def test_a_member_in_trouble_keeps_nothing(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: str
+) -> None:
+    def fail() -> None:
+        raise OSError("a write was lost")
+
+    await stopped_bank(cluster)
+    replica = await cluster.start(Bank)
+    await check_bank(replica)
+    runtime = replica._access.running()
+    if trouble == "failure":
+        runtime.fail(oarlock.DiskFailure("the disk has failed"))
+    elif trouble == "halt":
+        runtime.halt(oarlock.OarlockError("its state differs"))
+    elif trouble == "difference":
+        runtime.difference = oarlock.runtime.status.Difference(
+            command="", index=1, state=True, members=(("a",), ("b",)), wrong=False
+        )
+    elif trouble == "lost write":
+        monkeypatch.setattr(replica._adapter.backend.store.copy.write_back, "check", fail)
+    else:
+        await replica.submit(Bank.transfer, "ann", "bob", 0)
+        monkeypatch.setattr(capture, "check_pages", lambda path: fail())
+    await replica.close()
+    assert os.listdir(tmp_path / "a/sqlite") == ["schema.sql"]
+
+
+def flip(path: Path, offset: int) -> None:
+    """Damage a file as a disk does, which leaves its time as it is."""
+    before = path.stat()
+    with path.open("r+b") as file:
+        file.seek(offset)
+        [byte] = file.read(1)
+        file.seek(offset)
+        file.write(bytes([byte ^ 0x55]))
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+async def test_a_restart_rebuilds_a_copy_in_which_damage_was_seen(cluster: Cluster, tmp_path: Path) -> None:
+    await stopped_bank(cluster)
+    with closing(sqlite3.connect(f"file:{kept(tmp_path)}?immutable=1", uri=True)) as database:
+        [(page,)] = database.execute("select rootpage from sqlite_schema where name = 'audit'")
+    flip(kept(tmp_path), (page - 1) * 4096)
+    replica = await cluster.start(Bank)
+    await replica.query(Bank.balances)
+    with pytest.raises(oarlock.StorageError):
+        await replica.snapshot()
+    await replica.close()
+    await check_bank(await cluster.start(Bank))
+
+
+async def test_rows_that_the_others_contradict_enter_no_last_snapshot(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("oarlock.library.consistency.replica_check.INTERVAL", 3600)
+    monkeypatch.setattr("oarlock.library.consistency.replica_check.ReplicaCheck._add_state", lambda *_: None)
+    wrong, *_ = await cluster.start_three(Bank)
+    await wrong.submit(Bank.transfer, "ann", "bob", 5)
+    wrong._adapter.backend.store.copy.writer.run("update accounts set cents = 7 where name = 'eve'")
+    with pytest.raises(oarlock.StorageError, match="restart this one"):
+        await wrong._access._row_check.run(PATIENCE)
+    await wrong.close()
+    await check_bank(await cluster.start(Bank, "a", "abc"))
+
+
+@pytest.mark.parametrize("stops_at_once", [False, True])
+async def test_a_start_does_not_wait_for_a_damaged_snapshot_but_replaces_it(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: Any, stops_at_once: bool
+) -> None:
+    def check_late(*arguments: Any) -> None:
+        assert may_check.wait(PATIENCE)
+        check(*arguments)
+
+    check, may_check = DiskSnapshots.check, threading.Event()
+    monkeypatch.setattr(DiskSnapshots, "check", check_late)
+    await stopped_bank(cluster, "x" * 1_900_000)
+    flip(snapshots(tmp_path)[-1], 1_500_000)
+    replica = await cluster.start(Bank)
+    await check_bank(replica)
+    runtime = replica._access.running()
+    if stops_at_once:
+        closing_ = asyncio.ensure_future(replica.close())
+        await until(lambda: runtime._snapshots.is_hurried)
+        may_check.set()
+        await closing_
+    else:
+        may_check.set()
+        await until(lambda: "wrong checksum" in caplog.text and runtime.raft.snapshots.intact)
+        await close_without_snapshot(replica)
+    shutil.rmtree(tmp_path / "a/sqlite")
+    await check_bank(await cluster.start(Bank))
+
+
+async def test_an_older_reader_makes_the_last_snapshot_use_a_copy(cluster: Cluster, tmp_path: Path) -> None:
+    replica = await cluster.start(Bank)
+    await replica.submit(Bank.transfer, "ann", "bob", 0, "", 0)
+    with closing(sqlite3.connect(replica._adapter.backend.store.copy.path, isolation_level=None)) as reader:
+        reader.executescript("begin; select * from audit")
+        await replica.submit(Bank.transfer, "ann", "bob", 5)
+        await replica.close()
+    assert (len(snapshots(tmp_path)), kept(tmp_path)) == (1, None)
+    assert (await (await cluster.start(Bank)).query(Bank.balances))["ann"] == 995
+
+
+async def test_a_stop_during_a_long_entry_applies_it_once(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_late(*arguments: Any) -> bytes:
+        has_begun.set()
+        assert may_end.wait(PATIENCE)
+        return run(*arguments)
+
+    run, has_begun, may_end = statement_log.SqliteLog._run, threading.Event(), threading.Event()
+    replica = await cluster.start(Script)
+    await replica.submit(Script.run, ["create table lines (text)"])
+    runtime = replica._access.running()
+    monkeypatch.setattr("oarlock.runtime.drain._APPLY_SECONDS", 0)
+    monkeypatch.setattr(statement_log.SqliteLog, "_run", run_late)
+    long = f"insert into lines values ('{'x' * 600_000}')"
+    submitting = asyncio.ensure_future(replica.submit(Script.run, [long]))
+    await until(has_begun.is_set)
+    stopping = asyncio.ensure_future(replica.close())
+    await until(lambda: runtime._applier._stopped)
+    may_end.set()
+    await asyncio.gather(stopping, submitting, return_exceptions=True)
+    assert await (await cluster.start(Script)).query(Script.select, "select count(*) from lines") == [[1]]
+
+
+async def test_members_that_stop_under_load_have_applied_all_their_statements(cluster: Cluster) -> None:
+    async def pay(replica: Any) -> None:
+        while True:
+            await replica.submit(Bank.transfer, "ann", "bob", 0)
+
+    replicas = sorted(await cluster.start_three(Bank), key=lambda each: each.is_leader)
+    runtimes = [each._access.running() for each in replicas]
+    callers = asyncio.gather(*(pay(replicas[-1]) for _ in range(8)), return_exceptions=True)
+    for replica in replicas[:2]:
+        await until(lambda goal=runtimes[-1].applied_index + 50: runtimes[-1].applied_index > goal)
+        await replica.close()
+    await replicas[-1].close()
+    await callers
+    for each in runtimes:
+        assert not each._drain._has_statements(
+            each.raft.snapshots.newest.snapshot.index, each.raft.log.last_index
+        )
