@@ -51,7 +51,10 @@ RUN_BY = {
     "docs/guide/library/remote.md": [REMOTE, REMOTE, LIBRARY],
     "docs/guide/library/secure.md": [LIBRARY] * 2,
     "docs/guide/library/sqlalchemy.md": ["sqlalchemy/test_guide.py"] * 5,
-    "docs/guide/library/sqlite-files.md": ["sqlite/plain/test_guide.py"],
+    "docs/guide/library/sqlite-files.md": [
+        "sqlite/plain/test_guide.py",
+        *["sqlite/plain/test_behavior.py"] * 2,
+    ],
     "docs/guide/library/sqlite.md": ["sqlite/test_guide.py"] * 5,
     "docs/guide/library/structures.md": [REMOTE] * 3,
     "docs/guide/library/sync.md": [DOCS],
