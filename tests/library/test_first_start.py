@@ -15,7 +15,7 @@ from tests.library import test_replica
 from tests.library.counters import counter_for
 from tests.library.test_replica import Counter, Team
 from tests.library.test_secret import OLD, alone, warnings_in
-from tests.polling import PATIENCE, until
+from tests.polling import PATIENCE, eventually, until
 from tests.setups.setup import Setup
 from tests.unused import unused_address
 
@@ -49,6 +49,23 @@ async def test_each_call_says_that_a_new_cluster_needs_the_third_member(
                 await call()
             assert f"It waits for c at {team.peers['c']}" in str(raised.value)
             assert "majority" not in str(raised.value)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("build", [None, "1"])
+async def test_the_workers_of_a_shared_member_are_told_too(team: Team, build: str | None) -> None:
+    team.machine = machine = team.with_snapshots
+    async with team.make("a", build=build, shared=True) as a:
+        hasty = a.within(0.2)
+        for call in (lambda: hasty.submit(machine.add, 1), lambda: hasty.query(machine.read)):
+
+            async def says_why(call: Any = call) -> bool:
+                """On a busy machine, the worker may give up before its member has answered."""
+                with pytest.raises(oarlock.RequestTimeout) as raised:
+                    await call()
+                return "a new cluster needs all three" in str(raised.value)
+
+            await eventually(says_why)
 
 
 async def test_a_later_start_names_the_members_that_a_majority_lacks(team: Team) -> None:
