@@ -48,13 +48,14 @@ class Pages:
         *,
         ready: str = "#ring .member",
         width: int = 1280,
+        height: int = 900,
         scheme: Literal["light", "dark"] = "light",
         animated: bool = False,
     ) -> Page:
         """Load a page afresh. A file is opened with the network off."""
         page = self._page
         page.context.set_offline(address.startswith("file:"))
-        page.set_viewport_size({"width": width, "height": 900})
+        page.set_viewport_size({"width": width, "height": height})
         page.emulate_media(color_scheme=scheme, reduced_motion="no-preference" if animated else "reduce")
         self._visits += 1  # without a new query, the browser would only change the fragment
         path, _, fragment = address.partition("#")

@@ -15,6 +15,10 @@ from playwright.sync_api import Browser, Page, Playwright
 
 from oarlock.lab.lessons import Step
 
+LAPTOPS = [(1366, 657), (1280, 720), (1440, 790)]
+PHONE = (375, 667)
+"""The sizes of the windows in which the lab has to fit."""
+
 TEXT = """() => {
   const hints = [...document.querySelectorAll("main :is([title], [aria-label])")]
     .filter((each) => each.checkVisibility() && !each.disabled)
@@ -55,8 +59,9 @@ OVERLAPS = """() => {
 
 
 def launch(playwright: Playwright) -> Browser:
-    """Start Chromium without its emulated GPU, which costs more CPU time than it saves."""
-    flags = ["--disable-gpu", "--disable-software-rasterizer"]
+    """Start Chromium without traffic of its own, and without its emulated GPU, which only costs CPU time."""
+    flags = ["--disable-gpu", "--disable-software-rasterizer", "--no-first-run", "--disable-quic"]
+    flags += ["--disable-background-networking", "--disable-component-update", "--disable-sync"]
     return playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
 
 
@@ -67,6 +72,21 @@ def violations(page: Page, selector: str = "html") -> list[str]:
     return page.evaluate(
         """async (selector) => (await axe.run(selector, { resultTypes: ["violations"] })).violations
           .map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`)""",
+        selector,
+    )
+
+
+def hidden(page: Page, selector: str) -> list[str]:
+    """Return the elements that the page draws, but that are off the screen, scrolled away or covered."""
+    return page.evaluate(
+        """(selector) => [...document.querySelectorAll(selector)].filter((each) => {
+          if (!each.checkVisibility()) return false;
+          const { left, top, right, bottom } = each.getBoundingClientRect();
+          if (left < 0 || top < 0 || right > innerWidth || bottom > innerHeight + 0.5) return true;
+          const owner = (element) => element?.closest("#menu, section, #tabs");
+          const at = (part) => document.elementFromPoint((left + right) / 2, top + part * (bottom - top));
+          return [0.25, 0.85].some((part) => owner(at(part)) !== owner(each));
+        }).map((each) => `${each.closest("[aria-label]").ariaLabel}: ${each.textContent} is hidden`)""",
         selector,
     )
 

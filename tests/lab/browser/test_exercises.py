@@ -9,6 +9,7 @@ import sys
 import pytest
 from playwright.sync_api import expect
 
+from tests.lab.browser.reader import LAPTOPS, PHONE, hidden
 from tests.lab.exercises.solutions import COUNTS_OLD_TERMS, file_with
 
 pytestmark = pytest.mark.peers
@@ -54,10 +55,13 @@ def test_a_failure_is_played_with_its_deciding_call_the_variables_and_all_logs(o
     variables = page.get_by_role("table", name="Variables of n5 (leader)")
     expect(variables.get_by_role("row", name="currentTerm")).to_have_text("currentTerm5")
     expect(variables.get_by_role("row", name="matchIndex[]")).to_contain_text("n1: 0, n2: 0, n3: 0, n4: 0")
-    page.evaluate("scrollTo(0, 0)")
     expect(page.locator(".logs tbody tr")).to_have_count(5)
-    logs, timeline = page.locator(".logs").bounding_box(), page.locator("#time").bounding_box()
-    assert logs["y"] + logs["height"] <= timeline["y"] < 768
+    for width, height in LAPTOPS:
+        page.set_viewport_size({"width": width, "height": height})
+        assert hidden(page, "#outcome :is(h2, button), #violation, .member .body, .logs .entry, #play") == []
+    page.set_viewport_size({"width": PHONE[0], "height": PHONE[1]})
+    page.evaluate("dispatchEvent(new Event('resize')); document.querySelector('main').scrollIntoView()")
+    assert hidden(page, "#violation, .member .body, #play") == []
 
 
 def test_the_local_lab_has_no_editor_and_takes_no_code(open_page, lab):

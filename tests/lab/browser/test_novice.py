@@ -56,7 +56,7 @@ SYMBOLS = {
     ".story small:not(:empty)": "§",
     "#time": "*timeline*",
     ".play": "“play” button",
-    "#chosen, #heal, .member[aria-pressed=true]": "blue outline",
+    "#chosen, #heal, .member[aria-pressed=true], .link[role]": "blue outline",
     "#everything": "“all controls”",
     ".message.tools, #start, #end, #help, #share, #save, #rules, #add, #tab-messages": None,
 }

@@ -626,12 +626,10 @@ PARTITION = Lesson(
             ),
             Step(
                 5.4,
-                "Your turn: select a member (blue outline). The panel below the logs describes it. Its "
-                "buttons stop it, cut it off, expire its timer, or write or read what you type next to "
-                "“name=value”. Each link button cuts, slows or restores one link.",
+                "Your turn: select a link to cut or restore it. Select a member (blue outline) to stop it, "
+                "cut it off or write to it. Its panel has more.",
                 reveals="actions",
-                aside="The cluster carries on from your change, and you can return to the lesson at any "
-                "time.",
+                aside="You can return to the lesson at any time.",
             ),
             Step(
                 5.4,

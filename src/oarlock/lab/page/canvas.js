@@ -34,8 +34,8 @@ export function drawTimeLine(canvas, run, start, horizon) {
   const { context, width, height, quiet, alarm } = prepare(canvas);
   const x = (when) => NAMES + (when / (run.end || 1)) * (width - NAMES - 8);
   const ids = [...new Set(run.turns.map(([, id]) => id))].sort((one, other) => one - other);
-  const lane = (height - 26) / Math.max(1, ids.length);
-  const y = (id) => 6 + lane * (ids.indexOf(id) + 0.5);
+  const lane = (height - 16) / Math.max(1, ids.length);
+  const y = (id) => 2 + lane * (ids.indexOf(id) + 0.5);
   context.font = context.font.replace("12px", `${Math.min(12, lane + 1)}px`);
   const turns = run.turns.slice(0, firstAfter(run.turns, horizon));
   const now = new Map();

@@ -3,7 +3,7 @@
 import { each, html, say, set } from "./dom.js";
 import { leaderOf, linkOf } from "./run.js";
 import { Variables } from "./variables.js";
-import { entrySentences, memberSentences, messageFields, messageName, name, seconds } from "./words.js";
+import { entrySentences, memberSentences, messageFields, messageName, name, roleOf, seconds } from "./words.js";
 
 // For each state of a link: its label, what its button does, and the commands for that.
 const LINKS = {
@@ -13,12 +13,16 @@ const LINKS = {
 };
 
 export class Chosen {
-  constructor(parent, { command }) {
+  constructor(parent, logs, { command }) {
+    this.parent = parent;
+    this.logs = logs;
+    this.title = html("h2");
     this.text = html("p");
     this.variables = new Variables();
     this.acts = html("div", { class: "acts" });
-    this.links = html("div", { class: "acts links", role: "group", "aria-label": "Links" });
-    this.put = html("input", { value: "x=1", size: 8, maxlength: 40, spellcheck: "false" });
+    this.linkButtons = html("div", { class: "acts" });
+    this.links = html("div", { class: "links", role: "group" }, html("span", { class: "quiet" }, "links"), this.linkButtons);
+    this.put = html("input", { value: "x=1", size: 4, maxlength: 40, spellcheck: "false" });
     this.form = html(
       "form", { class: "acts", onsubmit: (event) => this.submit(event) },
       html("label", { class: "quiet" }, "name=value ", this.put),
@@ -29,15 +33,20 @@ export class Chosen {
     this.frozen = html(
       "p", { class: "quiet recording" }, "This is a recording. To change a run, start ", html("code", {}, "oarlock lab"), ".",
     );
-    parent.append(this.text, this.acts, html("div", { class: "acts apart" }, this.form, this.links), this.variables.table, this.frozen);
+    // The buttons come first, so that they stay in place while the description changes.
+    parent.append(this.title, this.acts, this.form, this.links, this.text, this.variables.table, this.frozen);
     this.command = command;
   }
 
   submit(event) {
     event.preventDefault();
+    this.request(event.submitter?.value);
+  }
+
+  /** Send the form's name and value to the member: `way` is "put", "read" or "local". */
+  request(way) {
     const [key, ...rest] = this.put.value.split("=").map((word) => word.trim() || '""'); // the engine rejects it
     const value = rest.join("=") || '""';
-    const way = event.submitter?.value;
     if (way === "read" || way === "local") {
       this.command(`read ${key} ${this.id}${way === "local" ? " local" : ""}`);
       return;
@@ -52,9 +61,12 @@ export class Chosen {
     this.id = view.member;
     const onMember = !message && Boolean(member);
     for (const part of [this.form, this.links]) set(part, "hidden", !onMember || !view.canChange);
+    const panel = view.variablesBelowLogs ? this.logs : this.parent;
+    if (this.variables.table.parentElement !== panel) panel.append(this.variables.table);
     set(this.variables.table, "hidden", !onMember);
     set(this.acts, "hidden", !view.canChange);
     set(this.frozen, "hidden", view.canChange);
+    say(this.title, message ? "Message" : member ? `${name(view.member)}, ${roleOf(view.member, member)}` : "Selection");
     if (message) {
       const fate = message.lost ? `It was lost: ${message.lost.why}.` : `It arrives in ${seconds(message.arrival - time)}.`;
       say(this.text, `Message from ${messageName(message)}. ${fate} ${message.type}: ${messageFields(message.fields)}.`);
@@ -66,16 +78,18 @@ export class Chosen {
       this.offer([]);
       return;
     }
-    const entry = view.entry?.id === view.member ? ` ${entrySentences(view.entry.index, view.entry.id, state)}` : "";
-    say(this.text, memberSentences(view.member, state, time) + entry);
+    const entry = view.entry?.id === view.member ? `${entrySentences(view.entry.index, view.entry.id, state)} ` : "";
+    say(this.text, entry + memberSentences(view.member, state, time));
+    set(this.text, "class", entry ? "about-entry" : null);
     this.variables.draw(view.member, member);
-    this.offer(actions(view.member, state).filter(([, , part]) => !part || view.parts.has(part)));
+    this.offer(Object.values(actionsOf(view.member, state)).filter(([, , part]) => !part || view.parts.has(part)));
     const others = Object.keys(state.members).map(Number).filter((id) => id !== view.member);
-    each(this.links, others, () => html("button", { type: "button" }), (button, other) => {
+    set(this.links, "aria-label", `Links of ${name(view.member)}`);
+    each(this.linkButtons, others, () => html("button", { type: "button" }), (button, other) => {
       const link = `${view.member} ${other}`;
       const condition = linkOf(state, view.member, other);
       const [label, next, ...commands] = LINKS[condition];
-      say(button, `link to ${name(other)}: ${label}`);
+      say(button, `${name(other)}: ${label}`);
       set(button, "class", condition === "fine" ? null : "broken");
       set(button, "aria-label", `link to ${name(other)}: ${label}, ${next}`);
       button.onclick = () => this.command(...commands.map((command) => `${command} ${link}`));
@@ -92,20 +106,20 @@ export class Chosen {
 }
 
 /** Return a member's actions: the label, the command if the action is possible now, and the part that reveals it. */
-function actions(id, state) {
+export function actionsOf(id, state) {
   const member = state.members[id];
   const others = Object.keys(state.members).map(Number).filter((other) => other !== id);
   const alone = others.length > 0 && others.every((other) => linkOf(state, id, other) === "cut");
   const up = member.role !== "stopped";
   const follows = up && member.role !== "leader";
-  return [
-    up ? ["stop", `crash ${id}`] : ["restart", `restart ${id}`],
-    ["cut power", up && `power_cut ${id}`, "disks"],
-    alone ? ["reconnect", `heal ${id}`] : ["cut off", `cut ${id}`],
-    member.slow_disk ? ["normal disk", `fast_disk ${id}`, "disks"] : ["slow disk", `slow_disk ${id}`, "disks"],
-    ["expire timer", follows && `time_out ${id}`],
-    ["transfer leadership", follows && leaderOf(state) && `transfer ${id}`, "transfer"],
-    ["snapshot", up && `snapshot ${id}`, "snapshots"],
-    ["remove", leaderOf(state) && `remove ${id}`, "membership"],
-  ];
+  return {
+    stop: up ? ["stop", `crash ${id}`] : ["restart", `restart ${id}`],
+    power: ["cut power", up && `power_cut ${id}`, "disks"],
+    isolate: alone ? ["reconnect", `heal ${id}`] : ["cut off", `cut ${id}`],
+    disk: member.slow_disk ? ["normal disk", `fast_disk ${id}`, "disks"] : ["slow disk", `slow_disk ${id}`, "disks"],
+    expire: ["expire timer", follows && `time_out ${id}`],
+    transfer: ["transfer leadership", follows && leaderOf(state) && `transfer ${id}`, "transfer"],
+    snapshot: ["snapshot", up && `snapshot ${id}`, "snapshots"],
+    remove: ["remove", leaderOf(state) && `remove ${id}`, "membership"],
+  };
 }

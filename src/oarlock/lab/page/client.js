@@ -11,15 +11,19 @@ const HALF_WIDTH = 44; // of the client's box
 const CLIENT_GAP = 36; // between the centres of the client and of a label next to it
 
 export class Client {
-  constructor([x, y], list) {
-    this.place = [x, y];
+  constructor(list) {
     this.list = list;
     this.paths = svg("g", { "aria-hidden": "true" });
     this.labels = svg("g", { "aria-hidden": "true" });
     this.box = svg(
-      "g", { class: "client", transform: `translate(${x} ${y})` },
+      "g", { class: "client" },
       svg("rect", { x: -HALF_WIDTH, y: -17, width: 2 * HALF_WIDTH, height: 34, rx: 6 }), svg("text", { y: 6 }, "client"),
     );
+  }
+
+  moveTo(place) {
+    this.place = place;
+    set(this.box, "transform", `translate(${place.join(" ")})`);
   }
 
   /** Draw the latest request to each member. Labels stay `clearance` away from the members, which are at `places`. */

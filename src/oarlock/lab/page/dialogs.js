@@ -11,7 +11,10 @@ const KEYS = [
   ["shift ← →", "one step of the lesson"],
   ["home end", "the start or end of the run"],
   ["1 … 9", "select a member"],
-  ["↑ ↓", "move in the logs and the events"],
+  ["tab", "go to a member, or to a link of the selected member"],
+  ["enter", "open a member's actions; cut or restore a link"],
+  ["esc", "close a member's actions"],
+  ["↑ ↓", "move in the actions, the logs and the events"],
   ["?", "this legend"],
 ];
 
@@ -35,7 +38,7 @@ function legend() {
     [message("AppendEntriesReply", { success: false }), "a rejection of AppendEntries"],
     [message("PreVote", {}), "a request for a pre-vote; the replies are outlined too"],
     [message("RequestVote", {}), "RequestVote; the replies are filled too"],
-    [picture("lost", svg("text", { class: "cross", x: -8, y: 7 }, "✕")), "a cut link, or a lost message"],
+    [picture("lost", svg("text", { class: "cross", x: -8, y: 7 }, "✕")), "a cut link, or a lost message; select a link to cut or restore it"],
     [message("InstallSnapshot", {}), "a snapshot, or the offer of one"],
     [message("TimeoutNow", {}), "TimeoutNow, which transfers leadership"],
     [entry("volatile"), "an entry that is not yet on this member's disk"],

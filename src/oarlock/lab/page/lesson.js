@@ -24,7 +24,7 @@ export class Lesson {
     });
     this.start = Math.min(...this.steps.map((step) => step.time)); // earlier commands only set the scene
     const { run, time } = this.steps.at(-1);
-    this.steps.push({ run, time, parts, text: "*Remember*", aside: this.differs, marks: [], choices: [], code: null, summary: true });
+    this.steps.push({ run, time, parts, text: "*Remember*", aside: this.differs, marks: [], reveals: [], choices: [], code: null, summary: true });
     this.predictions = new Map(); // the chosen answers, by the position of the question
   }
 

@@ -5,10 +5,9 @@ import { each, html, moveByArrows, say, set } from "./dom.js";
 import { entryAt, lastIndex, leaderOf } from "./run.js";
 import { dataText, entryName, name } from "./words.js";
 
-// Column widths, as in the style sheet.
-const CELL = 54;
-const NAMES = 46;
-const STATE = 72; // at least; on a wide page, a fifth of the width
+// Column widths, as in the style sheet. The state machine has at least `state`, and on a wide page a sixth of the width.
+const WIDTHS = { cell: 54, names: 46, state: 92 };
+const COMPACT_WIDTHS = { cell: 46, names: 38, state: 66 };
 
 export class Logs {
   constructor(parent, { chooseEntry, choose }) {
@@ -18,8 +17,8 @@ export class Logs {
       "table", { class: "logs" },
       html("caption", { class: "unseen" }, "The members' logs"), html("thead", {}, this.heads), this.rows,
     );
-    this.older = html("button", { type: "button", onclick: () => this.turn(-1) }, "‹ older entries");
-    this.newer = html("button", { type: "button", onclick: () => this.turn(1) }, "newer entries ›");
+    this.older = html("button", { type: "button", "aria-label": "older entries", onclick: () => this.turn(-1) }, "‹ older");
+    this.newer = html("button", { type: "button", "aria-label": "newer entries", onclick: () => this.turn(1) }, "newer ›");
     this.place = html("div", { class: "scroll" }, this.table);
     const key = (kind, part, text) => html("li", { class: kind, "data-part": part }, html("i"), text);
     parent.append(
@@ -28,10 +27,12 @@ export class Logs {
         "ul", { class: "key" },
         key("", "logs", "on disk"), key("dashed", "volatile", "not yet on disk"),
         key("filled", "commit", "committed"), key("bar", "commit-index", "commit index"),
+        key("matched", "progress", "match_index"), key("following", "progress", "next_index"),
       ),
       html("p", { class: "pages" }, this.older, this.newer),
     );
     moveByArrows(this.rows);
+    this.parent = parent;
     this.chooseEntry = chooseEntry;
     this.choose = choose;
     this.back = 0; // columns by which the reader has paged back
@@ -48,8 +49,11 @@ export class Logs {
     const members = Object.entries(state.members);
     const last = Math.max(0, ...members.map(([, member]) => lastIndex(member)));
     const machine = view.parts.has("state") ? ["state"] : [];
+    set(this.parent, "class", view.compact ? "compact" : null);
     const width = this.place.clientWidth;
-    this.columns = Math.max(3, Math.floor((width - NAMES - Math.max(STATE, width / 5) * machine.length) / CELL));
+    const widths = view.compact ? COMPACT_WIDTHS : WIDTHS;
+    const room = width - widths.names - Math.max(widths.state, width / 6) * machine.length;
+    this.columns = Math.max(3, Math.floor(room / widths.cell));
     if (view.marks !== this.marks) {
       // Page back as far as is needed to show the indexes that a lesson points at.
       this.marks = view.marks;

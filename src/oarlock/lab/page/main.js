@@ -7,9 +7,11 @@ import { openHelp, openLink, openRules } from "./dialogs.js";
 import { html, say, set } from "./dom.js";
 import { preload } from "./engine.js";
 import { Exercises } from "./exercises.js";
+import { layoutOf } from "./layout.js";
 import { Lesson, LessonCard, PARTS } from "./lesson.js";
 import { Messages, Story } from "./lists.js";
 import { Logs } from "./logs.js";
+import { Menu } from "./menu.js";
 import { Ring } from "./ring.js";
 import { Run, leaderOf } from "./run.js";
 import { advance, embedded, fetchContents, fetchExercises, fetchLesson, fromFragment, save, toFragment } from "./source.js";
@@ -39,6 +41,8 @@ class Lab {
     this.everything = false; // whether a lesson shows all controls
     this.speed = 0.2;
     this.tab = "events";
+    this.pane = "logs"; // what a phone shows below the picture: "logs" or "chosen"
+    this.sent = null; // the commands that the engine is still working on, and the run that they change
     this.lessons = []; // names and titles
     this.rules = [];
     this.exercises = null; // created when they are first opened
@@ -50,15 +54,22 @@ class Lab {
       this.lesson.predictions.set(this.position, choice);
       this.turn(1);
     });
+    const command = (...texts) => this.command(...texts);
     this.ring = new Ring($("ring"), $("requests"), {
-      choose: (id) => this.choose({ member: id }),
+      choose: (id, element, byKey) => {
+        this.menu.toggle(id, element);
+        this.choose({ member: id });
+        if (byKey) this.menu.focus();
+      },
       tapMessage: (id) => this.choose({ message: id }),
+      command,
     });
+    this.menu = new Menu($("ring"), { command, write: () => this.chosen.request("put") });
     this.logs = new Logs($("logs"), {
       choose: (id) => this.choose({ member: id }),
       chooseEntry: (id, index) => this.choose({ member: id, entry: { id, index } }),
     });
-    this.chosen = new Chosen($("chosen"), { command: (...texts) => this.command(...texts) });
+    this.chosen = new Chosen($("chosen"), $("logs"), { command });
     this.story = new Story($("story"), (position) => {
       this.go(this.run.events[position][0]);
       this.showCode(position);
@@ -84,6 +95,10 @@ class Lab {
       "show-code": () => this.showCode(this.step.code),
       everything: () => {
         this.everything = !this.everything;
+        this.draw();
+      },
+      pane: () => {
+        this.pane = this.pane === "logs" ? "chosen" : "logs";
         this.draw();
       },
       start: () => this.go(0),
@@ -135,10 +150,13 @@ class Lab {
   }
 
   choose({ member = this.view.member, message = null, entry = null }) {
-    if (!this.view.parts.has("actions")) return;
+    if (!this.view.parts.has("actions")) return this.menu.close();
     Object.assign(this.view, { member, message, entry });
+    const inLogs = $("logs").contains(document.activeElement);
+    this.pane = "chosen";
     this.draw();
-    $("chosen").scrollIntoView({ block: "nearest" });
+    // On a phone, the selection has taken the place of the logs.
+    if (inLogs && getComputedStyle($("logs")).visibility === "hidden") $("chosen").focus({ preventScroll: true });
   }
 
   showTab(name) {
@@ -187,6 +205,7 @@ class Lab {
     this.loads++;
     this.replace(step.run);
     this.position = position;
+    this.pane = step.reveals.includes("actions") ? "chosen" : "logs";
     this.time = Math.min(time ?? step.time, step.run.end);
     this.notify("");
     this.remember(time);
@@ -238,7 +257,6 @@ class Lab {
     this.view.canChange = !shown;
     set($("exercises"), "hidden", !shown);
     set($("save"), "hidden", shown);
-    set($("chosen"), "tabindex", shown ? 0 : null); // beside the exercises, it scrolls
     say($("tab-events"), shown ? "Events" : "Events and code");
   }
 
@@ -362,8 +380,14 @@ class Lab {
   /** Execute commands now, and discard what the run had after this moment. */
   async command(...texts) {
     const time = Number(this.time.toFixed(3));
-    const earlier = this.run.data.commands.filter(([when]) => when <= time);
-    if (!(await this.branch([...earlier, ...texts.map((text) => [time, text])], time))) return;
+    // A quick second click must not undo the first, which the engine may not have answered yet.
+    const { commands } = this.sent?.run === this.run ? this.sent : this.run.data;
+    const earlier = commands.filter(([when]) => when <= time);
+    const sent = { run: this.run, commands: [...earlier, ...texts.map((text) => [time, text])] };
+    this.sent = sent;
+    const branched = await this.branch(sent.commands, time);
+    if (this.sent === sent) this.sent = null;
+    if (!branched) return;
     // A story event without a member explains why a command had no effect.
     this.notify(this.run.stories.findLast(([when, kind, member]) => when === time && kind === "story" && !member)?.[3]);
     this.play();
@@ -462,6 +486,8 @@ class Lab {
     view.marks = step?.time === time ? step.marks : NO_MARKS;
     view.horizon = step ? Math.max(time, step.time) : Infinity; // a lesson does not give away what comes next
     if (!state.members[view.member]) view.member = leaderOf(state) ?? Number(Object.keys(state.members)[0]);
+    const mode = { inLesson: Boolean(this.lesson), exercising: this.exercising };
+    Object.assign(view, layoutOf(view.parts, Object.keys(state.members).length, mode));
     const changed = !onlyTime || state.count !== this.drawn;
     const tenth = Math.floor(time * 10);
     if (!onlyTime) this.drawCard();
@@ -470,6 +496,7 @@ class Lab {
     if (changed) {
       this.drawControls(run, state);
       this.logs.draw(state, view);
+      this.menu.draw(state, view);
     }
     if (!onlyTime || step || run.end !== this.ended) {
       drawTimeLine($("time").querySelector("canvas"), run, this.lesson?.start ?? 0, view.horizon);
@@ -489,9 +516,12 @@ class Lab {
     } else if (lesson) {
       this.card.drawText("You have changed the run. See what happens.", true);
     } else {
-      this.card.drawText(run.data.title ?? (view.canChange ? "Free play: select a member, and break something." : "A saved run."), false);
+      this.card.drawText(run.data.title ?? (view.canChange ? "Free play: select a member, or cut a link." : "A saved run."), false);
     }
     set(document.body, "class", this.step ? `in-lesson${this.step.summary ? " summary" : ""}` : null);
+    set(document.body, "data-introduces", this.step?.reveals.join(" "));
+    set($("stage"), "data-pane", view.parts.has("actions") ? this.pane : "logs");
+    say($("pane"), this.pane === "logs" ? "show details" : "show logs");
     $("lesson").value = this.exercising ? "exercises" : lesson?.name ?? run.data.commands[0]?.[1].split(" ", 2).join(" ");
     set($("everything"), "hidden", !lesson);
     set($("everything"), "aria-pressed", String(this.everything));
@@ -512,7 +542,7 @@ class Lab {
   drawControls(run, state) {
     const { canChange, parts } = this.view;
     this.card.drawViolation(parts.has("rules") ? state.violation : null);
-    $("time").style.setProperty("--members", Object.keys(state.members).length);
+    $("app").style.setProperty("--members", Object.keys(state.members).length);
     this.newcomer = [...Array(MEMBERS_MAX)].map((_, place) => place + 1).find((id) => !state.members[id]);
     say($("add"), `add n${this.newcomer}`);
     set($("add"), "hidden", !canChange || !this.newcomer || !leaderOf(state));

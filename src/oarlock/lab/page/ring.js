@@ -2,15 +2,14 @@
 
 import { Client } from "./client.js";
 import { colourOf, inkOn } from "./colours.js";
-import { say, set, svg } from "./dom.js";
-import { leaderOf, linkOf } from "./run.js";
+import { pressed, say, set, svg } from "./dom.js";
+import { Links } from "./links.js";
+import { leaderOf } from "./run.js";
 import { dataText, memberName, messageName, name, roleOf } from "./words.js";
 
-const WIDTH = 520;
-const HEIGHT = 486;
-const CENTRE = [WIDTH / 2, 222];
-const RADII = [198, 150];
-const CLIENT = [WIDTH / 2, 466];
+// The flat shape is for a panel that is much wider than it is high.
+const ROUND = { size: [520, 486], centre: [260, 222], radii: [198, 150], client: [260, 466] };
+const FLAT = { size: [660, 412], centre: [330, 194], radii: [268, 120], client: [330, 392] };
 const CROWD = 6; // members above which they are drawn smaller, and cut links fainter
 const LOSS_SHOWN = 0.25; // minimum fraction of its path that a lost message travels
 const GAP = 24; // between a member and a message that leaves or arrives
@@ -20,35 +19,35 @@ const LANES = [LANE, 0, -LANE, 2 * LANE, 3 * LANE, 4 * LANE]; // where a paused 
 const MARGIN = [6, 2]; // beside a paused message, and above and below it
 
 export class Ring {
-  constructor(parent, requests, { choose, tapMessage }) {
-    this.client = new Client(CLIENT, requests);
-    this.links = svg("g");
+  constructor(parent, requests, { choose, tapMessage, command }) {
+    this.client = new Client(requests);
+    this.links = new Links(command);
     this.messages = svg("g");
     this.members = svg("g");
     this.picture = svg(
       "svg",
-      { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "group", "aria-label": "The client and the servers" },
-      this.links, this.client.paths, this.client.box, this.messages, this.client.labels, this.members,
+      { role: "group", "aria-label": "The client and the servers" },
+      this.links.group, this.client.paths, this.client.box, this.messages, this.client.labels, this.members,
     );
     parent.prepend(this.picture);
     this.choose = choose;
     this.tapMessage = tapMessage;
     this.nodes = new Map();
-    this.lines = new Map();
     this.dots = new Map();
   }
 
   draw(run, state, time, view) {
     const ids = Object.keys(state.members).map(Number);
-    const crowd = ids.join();
-    if (crowd !== this.crowd) this.place(ids, crowd);
+    const shape = view.flat ? FLAT : ROUND;
+    if (ids.join() !== this.crowd || shape !== this.shape) this.place(ids, shape);
+    set(this.picture, "data-playing", view.playing);
     const stale = run !== this.run || view.parts !== this.parts; // message numbers repeat between runs
     Object.assign(this, { run, parts: view.parts });
     this.client.draw(run, state, time, view, this.places, this.radius + 58);
     const leader = state.members[leaderOf(state)];
     const group = leader && [...leader.voters, ...leader.outgoing, ...leader.learners];
     for (const id of ids) this.drawMember(id, state.members[id], !group || group.includes(id), time, view);
-    for (const line of this.lines.values()) this.drawLink(line, state, view.parts);
+    this.links.draw(state, view);
     for (const [id, dot] of this.dots) {
       if (stale || !state.flying.has(id)) {
         dot.remove();
@@ -94,8 +93,11 @@ export class Ring {
   }
 
   /** Lay out the members on the ring, and draw a link between each pair. */
-  place(ids, crowd) {
-    this.crowd = crowd;
+  place(ids, shape) {
+    const { size, centre, radii, client } = shape;
+    Object.assign(this, { crowd: ids.join(), shape });
+    set(this.picture, "viewBox", `0 0 ${size.join(" ")}`);
+    this.client.moveTo(client);
     const crowded = ids.length > CROWD;
     this.radius = crowded ? 31 : 38;
     set(this.picture, "class", crowded ? "crowded" : null);
@@ -103,32 +105,22 @@ export class Ring {
       ids.map((id, order) => {
         // No member is at the bottom centre, where the client's requests enter the ring.
         const angle = ((order - (ids.length % 2 ? 0 : 0.5)) / ids.length) * 2 * Math.PI - Math.PI / 2;
-        const [x, y] = ids.length > 1 ? [RADII[0] * Math.cos(angle), RADII[1] * Math.sin(angle)] : [0, 0];
-        return [id, [CENTRE[0] + x, CENTRE[1] + y]];
+        const [x, y] = ids.length > 1 ? [radii[0] * Math.cos(angle), radii[1] * Math.sin(angle)] : [0, 0];
+        return [id, [centre[0] + x, centre[1] + y]];
       }),
     );
-    for (const map of [this.nodes, this.lines, this.dots]) {
+    for (const map of [this.nodes, this.dots]) {
       for (const element of map.values()) (element.whole ?? element).remove();
       map.clear();
     }
-    for (const id of ids) {
-      this.nodes.set(id, this.newMember(id));
-      for (const other of ids.filter((each) => each > id)) {
-        const [[x1, y1], [x2, y2]] = [this.places.get(id), this.places.get(other)];
-        const line = svg("line", { x1, y1, x2, y2, pathLength: 100 });
-        const aside = ids.length > 2 && Math.abs(y1 - y2) < 1 ? 0.18 * (x1 - x2) : 0; // clear of the client's line
-        const mark = svg("text", { x: (x1 + x2) / 2 + aside, y: (y1 + y2) / 2 + 6, class: "cross" });
-        const whole = svg("g", { class: "link" }, line, mark);
-        this.links.append(whole);
-        this.lines.set(`${id}-${other}`, { whole, mark, one: id, other });
-      }
-    }
+    for (const id of ids) this.nodes.set(id, this.newMember(id));
+    this.links.place(this.places);
   }
 
   newMember(id) {
     const [x, y] = this.places.get(id);
-    const act = () => this.choose(id);
-    const node = memberParts(this.radius, y < CENTRE[1] + 10);
+    const act = ({ type }) => this.choose(id, node.whole, type === "keydown");
+    const node = memberParts(this.radius, y < this.shape.centre[1] + 10);
     node.whole = svg(
       "g",
       { role: "button", tabindex: 0, transform: `translate(${x} ${y})`, onclick: act, onkeydown: pressed(act) },
@@ -160,13 +152,6 @@ export class Ring {
     set(node.whole, "aria-pressed", String(view.member === id && parts.has("actions")));
     const where = belongs ? role : "not in the cluster";
     say(node.role, `${role === "leader" ? "★ " : ""}${where}${member.slow_disk ? ", slow disk" : ""}`);
-  }
-
-  drawLink({ whole, mark, one, other }, state, parts) {
-    let condition = linkOf(state, one, other);
-    if (condition === "slow" && !parts.has("slow-links")) condition = "fine";
-    set(whole, "class", `link ${condition}`);
-    say(mark, { cut: "✕", slow: "slow", fine: "" }[condition]);
   }
 
   drawMessage(message, time, view) {
@@ -294,14 +279,4 @@ function looks({ type, fields }, parts) {
     default:
       return { part: "tools", hollow: true };
   }
-}
-
-/** Return a key listener that makes an SVG element act as a button. */
-function pressed(act) {
-  return (event) => {
-    if (event.key !== "Enter" && event.key !== " ") return;
-    event.preventDefault();
-    event.stopPropagation();
-    act();
-  };
 }

@@ -69,3 +69,13 @@ function neighbour(item, sibling) {
   if (item.cellIndex === undefined) return item[sibling];
   return item.parentElement[sibling]?.children[item.cellIndex];
 }
+
+/** Return a key listener that makes an SVG element act as a button. */
+export function pressed(act) {
+  return (event) => {
+    if (event.key !== "Enter" && event.key !== " ") return;
+    event.preventDefault();
+    event.stopPropagation();
+    act(event);
+  };
+}
