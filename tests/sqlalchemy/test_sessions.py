@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -250,3 +251,25 @@ async def test_a_cluster_keeps_nothing_and_names_a_command_that_uses_another_eng
         warning = f"Bank.stray has committed through another engine (sqlite:///{tmp_path}/old.db)"
         assert warning in caplog.text
         await until(lambda: warning in str(diagnose({each.name: each.status() for each in replicas})))
+
+
+@pytest.mark.slow
+async def test_a_command_that_its_time_limit_ends_leaves_nothing(tmp_path: Path) -> None:
+    has_debited = threading.Event()
+
+    class Bank(bank_with(autoflush=False), version=2):
+        @oarlock.command
+        def hang(self) -> None:
+            self.run([DEBIT])
+            has_debited.set()
+            while True:
+                self.SESSION.execute(sa.select(Account)).all()
+
+    async with AsyncExitStack() as stack:
+        replica = await Cluster(tmp_path, stack).start(Bank, limits=oarlock.RuntimeLimits(command_timeout=1))
+        hanging = asyncio.ensure_future(replica.submit(Bank.hang))
+        await until(has_debited.is_set)
+        assert await replica.submit(Bank.run, [LOOK, COMMIT]) == [100]
+        with pytest.raises(CommandFailed, match="hang was undone"):
+            await hanging
+        assert await replica.query(Bank.balances) == UNCHANGED
