@@ -77,6 +77,8 @@ _NOTICE_SECONDS = 4.0
 _WAITS_FOR_STOP = (
     "this worker waits for the shared member in %s to stop, which may write a snapshot first: do not kill it"
 )
+_LOADING_SECONDS = 20.0
+"""The same for a member that names no obstacle, and may only be slow. gunicorn kills a worker after 30 s."""
 READS_PER_CONNECTION = 20
 """A loop gets its own connection after so many reads, because some servers start a loop for each request."""
 
@@ -163,11 +165,13 @@ class SharedLink(PooledLink):
             self._reason = ""
 
     async def _report_wait(self) -> None:
-        former, reported = self._accepted, ""
+        former, reported, began = self._accepted, "", self.loop.time()
         await asyncio.sleep(QUIET_SECONDS)
         while self._accepted is former:
-            reason = self._reason or "its process is loading the data, or an earlier one is still stopping"
-            if reason != reported:
+            reason = self._reason
+            if not reason and self.loop.time() >= began + _LOADING_SECONDS:
+                reason = "its process is loading the data, or an earlier one is still stopping"
+            if reason and reason != reported:
                 _log.warning("this process waits for the shared member in %s: %s", self._directory, reason)
                 reported = reason
             await asyncio.sleep(QUIET_SECONDS)
