@@ -8,7 +8,7 @@ from types import ModuleType
 import msgspec
 import pytest
 
-from oarlock.library.consistency.code_identity import Code, identify
+from oarlock.library.consistency.code_identity import Code, survey_code
 from tests.machine.snapshots.test_caches import member
 
 PROGRAM = """
@@ -50,7 +50,7 @@ def code_of(source: str) -> Code:
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(sys.modules, module.__name__, module)
         exec(source, vars(module))
-        return identify(member(module.Jobs()))
+        return survey_code(member(module.Jobs())).code
 
 
 @pytest.mark.parametrize("header", HEADERS)

@@ -19,7 +19,7 @@ import pytest
 
 from oarlock import IncompatibleCode, StateMachine, command
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.consistency.code_identity import identify
+from oarlock.library.consistency.code_identity import survey_code
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
@@ -140,7 +140,7 @@ def test_another_setting_is_other_code_for_a_replay(make: Any) -> None:
         def is_free(self) -> bool:
             return not self.fees
 
-    same, also, other = (identify(member(Charging(fee))).whole for fee in (1, 1, 2))
+    same, also, other = (survey_code(member(Charging(fee))).code.whole for fee in (1, 1, 2))
     assert same == also != other
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
-from oarlock.library.consistency.code_identity import Code, checksum_of_upgrades, names_in_commands
+from oarlock.library.consistency.code_identity import Survey
 from oarlock.library.source_code import code_of, is_program, source_modules
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.tenure import Build, runs_application
@@ -27,16 +27,16 @@ class BuildIdentity(NamedTuple):
     commands: dict[str, int]
 
 
-def identify_build(name: str, adapter: MachineAdapter, code: Code) -> BuildIdentity:
+def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     """Describe the build of a state machine that is still in its initial state."""
     if not name:
         return BuildIdentity(Build(""), {})
-    used = names_in_commands(adapter)
+    used = survey.names
     # Unlike `Code.sources`, this must not change with the release of Oarlock or of Python.
     modules = [*filter(is_program, source_modules(adapter, used, lambda module: _providers(module, used)))]
     files = {file for module in modules for file in (file_of(module), *_lazily_imported(module, used))}
     sources = crc32(type(adapter.backend.machine).__qualname__.encode(), code_of(map(Path, files))) or 1
-    logic = code.logic | {SWITCH: checksum_of_upgrades(adapter)}
+    logic = survey.code.logic | {SWITCH: survey.upgrades}
     if adapter.backend.machine is not adapter.machine:  # All commands of a `Machine` run its method `apply`.
         logic = dict.fromkeys(logic, logic["apply"])
     commands = {each: crc32(each.encode(), logic[each]) for each in logic if runs_application(each)}

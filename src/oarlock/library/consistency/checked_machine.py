@@ -24,7 +24,7 @@ from oarlock.library.consistency.checksum_files import (
     read_checksums,
     remove_checksums,
 )
-from oarlock.library.consistency.code_identity import Code, identify
+from oarlock.library.consistency.code_identity import Code, survey_code
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
 from oarlock.library.large_captures import LargeCapture, LargeCaptures
@@ -73,6 +73,7 @@ class CheckedMachine:
         omissions: What a snapshot would not restore, as of the latest look at the state.
         unload: If set, it takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.
         same_code: If set, it limits the entries that followers get: see `oarlock.runtime.snapshot_writer`.
+        bodies: See `Survey.bodies`.
         new_logic: The commands that have changed since the last start, without a declared version.
         has_other_code: Whether anything in the code has changed since the last start.
         warns_of_edits: Whether a changed command is still to be reported. False if a build protects the edit.
@@ -88,8 +89,9 @@ class CheckedMachine:
         build: str | None = None,
     ) -> None:
         self.adapter = adapter
-        self.code = identify(adapter)
-        identity = identify_build(build or "", adapter, self.code)
+        survey = survey_code(adapter)
+        self.code, self.bodies = survey.code, survey.bodies
+        identity = identify_build(build or "", adapter, survey)
         self.gate = BuildGate(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
         if build is not None:
             adapter.may_execute = self.gate.may_execute

@@ -11,7 +11,7 @@ from oarlock.errors import RequestTimeout, WrongVersion
 from oarlock.library.connections import why_still_starting
 from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.call_probes import CallProbes
-from oarlock.library.consistency.code_identity import Code, command_bodies
+from oarlock.library.consistency.code_identity import Code
 from oarlock.machine import MachineAdapter
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.unordered_checksum import checksum
@@ -51,7 +51,7 @@ class CodeReport(msgspec.Struct, frozen=True, tag="code"):
     stands_by: bool = False
     """Whether the sender is only halted because another build is in force."""
     bodies: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
-    """The sender's `command_bodies`, if it has a database, and the receiver has another schema."""
+    """The sender's `Survey.bodies`, if it has a database, and the receiver has another schema."""
 
 
 class PeerCode:
@@ -72,11 +72,12 @@ class PeerCode:
         table: PeerTable,
         machine: MachineAdapter,
         code: Code,
+        bodies: dict[str, int],
         on_majority: Callable[[int], None],
         on_other_code: Callable[[Code, str], None],
     ) -> None:
         self._runtime = runtime = table.runtime
-        self._machine, self._code = machine, code
+        self._machine, self._code, self._bodies = machine, code, bodies
         self._column = table.add_column(CodeReport, self._receive)
         self._column.describe = self._describe
         self._reports = self._column.latest
@@ -93,9 +94,7 @@ class PeerCode:
         self.known = self.uniform = False
         self._configuration = runtime.configuration
         """The configuration as of the latest `_update`."""
-        self._bodies: dict[str, int] = {}
         if machine.executor is not None:
-            self._bodies = command_bodies(machine)
             machine.executor.signatures.check_sender = self._check_sender
             machine.executor.misreading = self._misreading
         table.on_tick.append(self._tick)

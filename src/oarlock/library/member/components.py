@@ -123,6 +123,7 @@ class Components:
             table,
             adapter,
             machine.code,
+            machine.bodies,
             on_majority=machine.note_majority,
             on_other_code=machine.note_other_code,
         )
