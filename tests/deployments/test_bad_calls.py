@@ -66,6 +66,18 @@ class Shop(oarlock.SqliteMachine):
         return customer, len(self.notes())
 
 
+class FatalShop(Shop, version=2):
+    @oarlock.upgrade(to=2)
+    def end_the_process(self) -> None:
+        def is_running(port: str) -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex((HOST, int(port))) == 0
+
+        with open(os.environ["SHOP_RUNS"], "a") as file:
+            print(sum(map(is_running, os.environ["SHOP_PORTS"].split())), file=file)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
 class Shops:
     """Three members with `build=` and `shared=True`."""
 
@@ -75,21 +87,19 @@ class Shops:
         self.directory, self._stack = directory, stack
         self.members: list[Any] = []
 
+    def member(self, kind: type[Shop], name: str, names: str = "abc", **options: Any) -> Any:
+        return oarlock.Replica(
+            kind(),
+            name=name,
+            data_dir=self.directory / name,
+            initial_cluster={each: self.peers[each] for each in names},
+            serve=self.serve[name],
+            request_timeout=PATIENCE,
+            **{"build": kind.__name__, "shared": True, "election_timeout": 1.0} | options,
+        )
+
     async def start(self, names: str = "abc", **options: Any) -> None:
-        peers = {name: self.peers[name] for name in names}
-        options = {"build": "one", "shared": True, "election_timeout": 1.0} | options
-        self.members = [
-            oarlock.Replica(
-                Shop(),
-                name=name,
-                data_dir=self.directory / name,
-                initial_cluster=peers,
-                serve=self.serve[name],
-                request_timeout=PATIENCE,
-                **options,
-            )
-            for name in names
-        ]
+        self.members = [self.member(Shop, name, names, **options) for name in names]
         self._stack.push_async_callback(lambda: asyncio.gather(*(each.close() for each in self.members)))
         await asyncio.gather(*(each.start() for each in self.members))
         self.client = oarlock.connect(Shop, [self.serve[name] for name in names], request_timeout=PATIENCE)
@@ -169,3 +179,22 @@ async def test_a_command_that_ends_its_process_is_retried_ever_more_slowly(
     await shops.client.submit(Shop.order, "after")
     assert 1 <= count_runs(runs) <= 7
     assert await shops.client.query(Shop.notes) == ["after"]
+
+
+async def test_a_migration_that_ends_its_process_leaves_a_quorum_to_the_old_build(
+    shops: Shops, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    runs = tmp_path / "runs"
+    monkeypatch.setenv("SHOP_RUNS", str(runs))
+    monkeypatch.setenv("SHOP_PORTS", " ".join(url.rpartition(":")[2] for url in shops.peers.values()))
+    await shops.start()
+    for position, name in enumerate("ab"):
+        await shops.until_healthy()
+        await shops.members[position].close()
+        shops.members[position] = shops.member(FatalShop, name)
+        await shops.members[position].start()
+    for count in range(1, 4):
+        await until(lambda count=count: count_runs(runs) >= count)
+        await shops.members[2].submit(Shop.order, "old")
+    assert await shops.members[2].query(Shop.notes) == ["old"] * 3
+    assert set(runs.read_text().split()) == {"3"}

@@ -15,7 +15,7 @@ from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.machine.built_in.tenure import Tenure
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
-from oarlock.runtime.peer_table import VALID_SECONDS, PeerTable
+from oarlock.runtime.peer_table import REPEAT_SECONDS, VALID_SECONDS, PeerTable
 from oarlock.runtime.rollout import Rollout
 
 _CONNECT_SECONDS = 2.0
@@ -57,7 +57,7 @@ class Roster:
         self.rehearsed_in: Tenure | None = None
         self.runtime, self.gate, self._machine = table.runtime, machine.gate, machine
         self._clock = asyncio.get_running_loop().time
-        self._started_at = self._clock()
+        self._started_at = self._unsettled_until = self._clock()
         self.announcements: dict[NodeId, Announcement] = {}
         self.reports: dict[NodeId, Report] = {}
         self.leaving: list[NodeId] = []
@@ -95,6 +95,11 @@ class Roster:
             gate.own, gate.tenure, is_unmigrated=gate.is_unmigrated, is_tentative=self.is_tentative
         )
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether the others have had time to notice the latest loss of a member, and to report anew."""
+        return self._clock() >= self._unsettled_until
+
     def silent(self) -> list[NodeId]:
         """Return the members without a report that may be running all the same."""
         is_early = self._clock() < self._started_at + _CONNECT_SECONDS
@@ -109,6 +114,8 @@ class Roster:
         """Forget the members that are gone, and send this member's report if it has changed or is due."""
         column, own_id = self._column, self.runtime.node_id
         column.expire()
+        if any(member != own_id and member not in column.current for member in self.reports):
+            self._unsettled_until = self._clock() + 2 * REPEAT_SECONDS
         versions = self._rollout.latest()
         self.gate.is_manual = any(each is not None and not each.automatic for each in versions.values())
         self.reports = reports = {own_id: self._report()}

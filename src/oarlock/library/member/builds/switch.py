@@ -67,7 +67,9 @@ class Switch:
             if not (is_due and not own.tenure.is_paused) or await self._can_hand_over():
                 await self._submit(encode_tenure(tenure))
         elif rules.needs_rehearsal(configuration, own, reports, rehearsed_in):
-            await self._rehearse(own.tenure)
+            # If a rehearsal has just ended a member's process, a second one would end the quorum.
+            if self._roster.is_settled:
+                await self._rehearse(own.tenure)
         elif rules.may_upgrade(configuration, own, reports, rehearsed_in):
             _log.info("switching to state machine version %d", own.code_version)
             await self._submit(self._gate.stamp(encode_switch(own.code_version)))
