@@ -6,6 +6,7 @@ import errno
 import os
 from pathlib import Path
 
+from oarlock.host.concurrency.threads import unpatched
 from oarlock.host.descriptors import with_descriptor
 from oarlock.host.unix import fcntl
 
@@ -35,7 +36,8 @@ def sync_directory(path: Path) -> None:
     try:
         sync(fd)
     finally:
-        os.close(fd)
+        # gevent would close it later, and could then fail another thread's call for the same number.
+        unpatched("os", "close")(fd)
 
 
 def sync_name(path: Path) -> None:
