@@ -69,7 +69,7 @@ def test_an_answer_that_is_rarely_unsafe_fails_with_its_input(name, body):
         ("resets_timer", 'return accepted or request == "AppendEntries"', "deposed leader"),
         ("clears_vote", 'return new_term > current_term or role == "candidate"', "second time"),
         ("follower_commit_index", "return leader_commit", "does not show"),
-        ("progress_after_reply", "return match_index, next_index", "again and again"),
+        ("progress_after_reply", "return match_index, next_index", "never tries an earlier entry"),
     ],
 )
 def test_small_inputs_show_why_an_answer_is_not_allowed(name, body, reason):

@@ -32,6 +32,7 @@ SLOW = {
         'return {0: "process", 1: "adopt"}.get(message_term - current_term, "reject")',
     ),
     "waits six times the minimum": ("election_timeout", "return minimum * (6 + chance)"),
+    "often waits very long": ("election_timeout", "return minimum * (1 + 20 * chance**8)"),
     "varies by a tenth": ("election_timeout", "return minimum * (1 + chance / 10)"),
     "votes only for some": (
         "grant_vote",
@@ -66,6 +67,14 @@ SLOW = {
     "counts a copy one reply late": (
         "progress_after_reply",
         _IF_REJECTED + _STORED + "return max(match_index, prev_index), stored + 1",
+    ),
+    "starts over after a rejection": (
+        "progress_after_reply",
+        _STORED + "return (stored, stored + 1) if success else (match_index, 1)",
+    ),
+    "repeats the last entry": (
+        "progress_after_reply",
+        _IF_REJECTED + _STORED + "return stored, max(1, stored)",
     ),
     "skips to the end of the log": (
         "progress_after_reply",

@@ -7,9 +7,10 @@ from collections.abc import Sequence
 from oarlock.lab.commands import OPTIONS, Command
 from oarlock.lab.network import SLOW_LINK_SECONDS
 
+_ENTRIES_KEPT = OPTIONS["short_logs"]["log_entries_kept"]
 _OPTIONS = {
     "leases": "A leader with a lease answers reads alone.",
-    "short_logs": f"A member keeps only about {OPTIONS['short_logs']['log_entries_kept']} applied entries.",
+    "short_logs": f"Snapshots replace all but the last {_ENTRIES_KEPT} or so applied entries.",
     "single_entries": "A request carries at most one entry.",
 }
 _ABOUT_MEMBERS = {

@@ -15,10 +15,12 @@ from collections.abc import Sequence
 
 from oarlock.lab.exercises import answers
 
-_TYPICAL_TIMEOUT_MAX = 4
+_TYPICAL_TIMEOUT_MAX = 5
 """The "few times `minimum`" of the exercise. Rare timeouts may be longer, because the earliest one counts."""
 _MESSAGE_DELAY = 0.2
 """The share of `minimum` that the exercise allows a message to take."""
+_OVERSHOOT_MAX = 10
+"""How many entries that a follower is known to have a leader may send again after a rejection."""
 
 
 class Unsafe(Exception):
@@ -55,10 +57,10 @@ def handle_term(result: str, current_term: int, message_term: int) -> None:
 def election_timeout(result: float, minimum: float, chance: float) -> None:
     if result < minimum:
         raise Disruptive("The member campaigns while a healthy leader may still be silent.")
-    if 0.4 <= chance <= 0.6 and result > _TYPICAL_TIMEOUT_MAX * minimum:
+    if 0.1 <= chance <= 0.9 and result > _TYPICAL_TIMEOUT_MAX * minimum:
         raise Slow(
-            f"A typical timeout is more than {_TYPICAL_TIMEOUT_MAX} times `minimum`, and the cluster serves "
-            "nobody for that long whenever its leader fails."
+            f"Many timeouts are more than {_TYPICAL_TIMEOUT_MAX} times `minimum`, and the cluster serves "
+            "nobody for that long when its leader fails."
         )
 
 
@@ -201,7 +203,7 @@ def progress_after_reply(
     if new_match > max(match_index, last_sent if success else 0):
         raise Unsafe(f"No reply has shown that the follower has entry {new_match}, but it counts as a copy.")
     if new_match < match_index:
-        raise Disruptive("The leader forgets copies that it has counted, so their commit is delayed.")
+        raise Slow("The leader forgets copies that it has counted, so their commit is delayed.")
     if not 1 <= new_next <= len(log):
         raise Disruptive(f"The leader can only send from a `next_index` between 1 and {len(log)}.")
     if success and new_next > max(next_index, last_sent + 1):
@@ -209,10 +211,13 @@ def progress_after_reply(
     if prev_index != next_index - 1:
         return  # the leader has moved on since this request, and may wait for the reply to a later one
     if success and new_next <= last_sent:
-        raise Disruptive("The leader sends the same entries again and again.")
+        raise Slow("The leader sends the same entries again and again.")
     if success and new_match < last_sent:
         raise Slow(
             f"The follower has stored entry {last_sent}, but its copy does not count towards a commit."
         )
     if not success and prev_index > match_index and new_next >= next_index:
         raise Disruptive("The leader never tries an earlier entry, so the follower rejects every request.")
+    # Going back by a few entries, or to the start of a term, may overshoot `match_index`.
+    if not success and new_next < match_index - _OVERSHOOT_MAX and log[new_next + 1] < log[match_index]:
+        raise Slow(f"The leader sends entries {new_next} to {match_index} again, which the follower has.")
