@@ -68,7 +68,11 @@ def _stranger(authority: Authority, directory: Path) -> Certificates:
             "not accepted: certificate has expired",
         ),
         ("other", "the common name 'other', but only 'member' is allowed", "only 'member' is allowed"),
-        ("doubter", "its certificate is not accepted: ", "maybe because it does not trust our certificate"),
+        (
+            "doubter",
+            "its certificate is not accepted: ",
+            "if this repeats, it does not trust our certificate",
+        ),
         ("plain", "it does not speak TLS, which is required", "it does not speak TLS, which is required"),
     ],
 )

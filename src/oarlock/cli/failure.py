@@ -25,7 +25,7 @@ BAD_ARGUMENTS = 128
 BROKEN_PIPE = 141
 """Exit code when the output pipe is closed (`| head`): the code that a shell reports for SIGPIPE."""
 _HINTS_KEY = "oarlock.default_address"
-OWN_PROGRAM = (
+_OWN_PROGRAM = (
     "A Replica in your own program answers only if it has a monitoring port: with `monitor=7201`, run "
     "`oarlock doctor --endpoints 127.0.0.1:7201`"
 )
@@ -97,12 +97,12 @@ class Hints(NamedTuple):
 ETCD_SERVER = Hints(
     "this command is for an etcd server: for a ready member, see `oarlock replica --help`",
     "this is the default address of an etcd server (`oarlock serve`): start it, or give --endpoints. For a "
-    f"ready member (`oarlock replica serve`), run `oarlock replica status`. {OWN_PROGRAM}",
+    f"ready member (`oarlock replica serve`), run `oarlock replica status`. {_OWN_PROGRAM}",
 )
 READY_MEMBER = Hints(
     "this command is for the library's members: for an etcd server, see `oarlock --help`",
     "this is the default address of a ready member (`oarlock replica serve`): start it, or give --config "
-    f"admin.toml. For an etcd server (`oarlock serve`), run `oarlock doctor`. {OWN_PROGRAM}",
+    f"admin.toml. For an etcd server (`oarlock serve`), run `oarlock doctor`. {_OWN_PROGRAM}",
 )
 
 

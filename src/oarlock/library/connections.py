@@ -25,13 +25,21 @@ def setup_problem(runtime: Runtime) -> str:
     return runtime.first_start_obstacle()
 
 
-def why_still_starting(runtime: Runtime) -> str:
-    """Return why a member that has just started cannot serve yet."""
-    if problem := setup_problem(runtime):
-        return problem
+def missing_majority(runtime: Runtime) -> str:
+    """Return which members this one cannot reach, if those that it can are no majority, or else ""."""
     connected = [runtime.node_id, *filter(runtime.is_connected, runtime.others)]
     configuration = runtime.configuration
     if not configuration.voters or agreed(configuration, dict.fromkeys(connected, 1), 0):
-        return "the cluster is still starting"
+        return ""
     absent = sorted(member_name(runtime.raft, each) for each in runtime.others if each not in connected)
     return f"this member reaches no majority of the voters: it has no connection to {', '.join(absent)}"
+
+
+def connection_problem(runtime: Runtime) -> str:
+    """Return why a request has timed out, if the connections to the peers explain it, or else ""."""
+    return setup_problem(runtime) or missing_majority(runtime)
+
+
+def why_still_starting(runtime: Runtime) -> str:
+    """Return why a member that has just started cannot serve yet."""
+    return connection_problem(runtime) or "the cluster is still starting"

@@ -252,8 +252,8 @@ class JoinHandler:
         if self._adding is None or self._adding.done():  # one at a time
             newcomer = Member(join.newcomer, join.name, join.peer_urls)
             self._adding = asyncio.get_running_loop().create_task(self._add(newcomer))
-        why = f": {self._add_problem}" if self._add_problem else ""
-        return HelloRejected(f"the new member is being added{why}", RejectionCode.BUSY)
+        why = f"cannot be added yet: {self._add_problem}" if self._add_problem else "is being added"
+        return HelloRejected(f"the new member {why}", RejectionCode.BUSY)
 
     async def _add(self, newcomer: Member) -> None:
         try:
@@ -261,7 +261,12 @@ class JoinHandler:
         except ChangeRefused as refusal:
             _log.debug("member %s was not added: %s", newcomer.label, refusal)  # another member was faster
         except RequestError as error:
-            self._add_problem = f"{error}. A majority of the voters must be running{self._absent_voters()}"
+            is_new = self._member.first_start_obstacle()
+            self._add_problem = (
+                f"a new cluster first needs its initial members{self._absent_voters()}"
+                if is_new
+                else f"{error}. A majority of the voters must be running{self._absent_voters()}"
+            )
         else:
             self._add_problem = ""
             _log.info("member %s (%x) has added itself", newcomer.label, newcomer.id)

@@ -211,7 +211,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             protocol.connection_lost(self._error or exc)
         elif self._received_data and not self._closing:
             guess = DISTRUSTS_US if self._acceptor.has_secret else "it does not trust our certificate"
-            self._log_failure(f"it left during the handshake, maybe because {guess}")
+            self._log_failure(f"it left during the handshake. It was stopped, or, if this repeats, {guess}")
         self._closing = True
 
     def _continue_handshake(self) -> None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oarlock.cli.etcd.connection import HTTP1, tls_context
-from oarlock.cli.failure import OWN_PROGRAM, current_hints, set_hints
+from oarlock.cli.failure import current_hints, set_hints
 from oarlock.cli.flags import command
 from oarlock.cli.options import duration_option, endpoints_option, json_option, tls_options
 from oarlock.cli.output import json_line
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_MIN = 0.001
 """The minimum timeout in seconds. A timeout of 0 would make the sockets non-blocking."""
+_NEEDS_MONITOR = "a Replica in your own program answers only at the port that it gets as `monitor=`"
 
 
 @command("doctor")
@@ -53,7 +54,8 @@ def doctor_command(
     timeout = max(timeout, TIMEOUT_MIN)
     if config is None:
         statuses = run_async(gather(endpoints, timeout, tls_context(options, HTTP1)))
-        return report(statuses, write_out, if_all_silent=OWN_PROGRAM)
+        is_named = any(isinstance(each, str) and "monitor=" in each for each in statuses.values())
+        return report(statuses, write_out, if_all_silent="" if is_named else _NEEDS_MONITOR)
     from oarlock.ready.statuses import gather_statuses
 
     set_hints(None)

@@ -22,7 +22,7 @@ from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.library.backup_store.settings import Backups
 from oarlock.library.config_files import Credentials
-from oarlock.library.connections import setup_problem
+from oarlock.library.connections import connection_problem
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import DEFAULT_TOKEN, BootstrapArguments
 from oarlock.library.in_thread import in_thread
@@ -308,7 +308,7 @@ class _Embedded(Application):
         warn_about_cluster(self._assembly.origin, runtime, is_new=self._is_new)
         if self._assembly.origin.bootstrap_expect and self._assembly.data_dir is not None:
             runtime.removed.add_done_callback(self._explain_removal)
-        runtime.explain_timeout = partial(setup_problem, runtime)
+        runtime.explain_timeout = partial(connection_problem, runtime)
         loop = asyncio.get_running_loop()
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
         starvation = StarvationLog(runtime.status)

@@ -19,7 +19,7 @@ from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, Stopped, Usag
 from oarlock.host.clock import suspended
 from oarlock.host.timeouts import wait_for
 from oarlock.library.changes import StateChange, change_since
-from oarlock.library.connections import disconnected_peers, setup_problem
+from oarlock.library.connections import connection_problem, disconnected_peers
 from oarlock.library.consistency.code_rules import obstacle_of
 from oarlock.library.member.builds.router import Router
 from oarlock.library.member.slow_queries import SlowQueries
@@ -155,7 +155,7 @@ class Reads:
 
     def explained(self, error: BaseException) -> BaseException:
         """Return the error of a barrier, with the cause of a timeout if that is known."""
-        if isinstance(error, RequestTimeout) and (why := setup_problem(self.runtime)):
+        if isinstance(error, RequestTimeout) and (why := connection_problem(self.runtime)):
             return RequestTimeout(error.seconds, False, why)
         return error
 
