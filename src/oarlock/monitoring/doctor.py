@@ -141,6 +141,7 @@ _WAITING = {
     "Without one, stop any member whose replacement was requested, and run `oarlock member replace "
     "--cancel`, which loses nothing. Otherwise, see `oarlock member recover --help`, which loses the writes "
     "that only the others have",
+    "bootstrapping": "start the members that it waits for, and check that it can connect to them",
     "halted": "start the member with a release that can apply the entry: its data is intact",
 }
 """Advice for the operator, for each life cycle state in which a member does not participate in Raft."""

@@ -97,7 +97,7 @@ class Runtime:
         jobs: the work that the application does as the leader, which stops before a planned handover.
         own_entry: keeps this member's entry in the configuration up to date. It is set by `start`.
         departure: what is known about this member's coming stop.
-        explain_timeout: returns the reason why membership changes time out, if it is known.
+        explain_timeout: returns the reason why commands and membership changes time out, if it is known.
         has_requests: whether this member was given a client's command since its start.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing. A
             database only gets one if its rows have changed, and is kept for that start.
@@ -200,7 +200,7 @@ class Runtime:
             on_overdue=lambda request, term: self.on_overdue(request, term),
             keeps_order=self._runs_application,
             is_left_to_caller=lambda request, losses: self.is_left_to_caller(request, losses),
-            explain=lambda: self.explain_wait(),
+            explain=lambda: self.explain_timeout() or self.explain_wait(),
             wake=self._wake,
         )
         self._reads = Reads(
