@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -179,6 +180,15 @@ def test_the_votes_survive_the_leader_and_reach_a_fourth_member(
     leader_once_shown(leader, after_restart)
     terminals.start(start_fourth)
     leader_once_shown("d", on_fourth)
+
+
+def test_the_counter_in_the_readme_says_in_one_line_that_its_port_is_taken(terminals: Terminals) -> None:
+    terminals.save("counter.py", blocks(ROOT / "README.md", "python")[0])
+    with socket.create_server(("127.0.0.1", int(terminals.ports["7001"]))):
+        terminals.start("python counter.py a")
+        assert terminals.processes["a"].wait(PATIENCE) == 1
+    [line] = (terminals.directory / "a.log").read_text().splitlines()
+    assert line.startswith("failed: cannot listen for peers")
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from typing import Any
@@ -68,12 +69,39 @@ async def test_the_workers_of_a_shared_member_are_told_too(team: Team, build: st
             await eventually(says_why)
 
 
+async def test_a_newcomer_to_a_cluster_that_has_not_formed_is_not_told_of_a_majority(
+    team: Team, caplog: pytest.LogCaptureFixture
+) -> None:
+    url = f"http://127.0.0.1:{team.ports.take()}"
+    newcomer = team.make("d", initial_cluster=None, peer_url=url, join=[team.peers["a"]], add_self=True)
+    settings = {"data_dir": team.directory / "a", "initial_cluster": team.peers, "add_self": True}
+    async with oarlock.Replica(Counter(), name="a", request_timeout=0.1, **settings), team.make("b"):
+        await until(lambda: "waiting for c" in caplog.text)
+        starting = asyncio.create_task(newcomer.start())
+        await until(lambda: "first needs its initial members (not reachable: c)" in caplog.text)
+        assert "majority" not in caplog.text
+        starting.cancel()
+        await asyncio.wait([starting])
+        await newcomer.close()
+
+
 async def test_a_later_start_names_the_members_that_a_majority_lacks(team: Team) -> None:
     await team.start("a", "b", "c")
     await team.stop()
     async with team.make("a") as a:
         with pytest.raises(oarlock.RequestTimeout, match=r"no majority .* no connection to b, c$"):
             await a.within(0.05).submit(Counter.add, 1)
+
+
+async def test_the_last_member_that_runs_names_those_that_are_down(team: Team) -> None:
+    a = await team.start("b", "c", "a")
+    for name in "bc":
+        await team.members[name].close()
+    await until(lambda: not any(each.connection and each.connection.connected for each in a.status().peers))
+    hasty = a.within(0.05)
+    for call in (lambda: hasty.submit(Counter.add, 1), lambda: hasty.query(Counter.read)):
+        with pytest.raises(oarlock.RequestTimeout, match=r"no majority .* no connection to b, c$"):
+            await call()
 
 
 @pytest.mark.parametrize("secret", [None, OLD])
