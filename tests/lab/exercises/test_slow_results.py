@@ -76,6 +76,13 @@ SLOW = {
         "progress_after_reply",
         _IF_REJECTED + _STORED + "return stored, max(1, stored)",
     ),
+    "starts over after a stale reply": (
+        "progress_after_reply",
+        "if prev_index != next_index - 1:\n    return match_index, 1\n"
+        + _IF_REJECTED
+        + _STORED
+        + "return stored, stored + 1",
+    ),
     "skips to the end of the log": (
         "progress_after_reply",
         _IF_REJECTED + _STORED + "return stored, len(log)",
@@ -98,7 +105,7 @@ def test_small_inputs_show_that_an_answer_is_slow(mistake):
     ],
 )
 def test_a_timer_may_be_narrow_or_wide_or_have_a_long_tail(body):
-    assert check_small_inputs(Learner(file_with(election_timeout=body)), "election_timeout") is None
+    assert check(file_with(election_timeout=body), "election_timeout").status == "passed"
 
 
 def test_an_unsafe_result_is_shown_rather_than_a_slow_one():

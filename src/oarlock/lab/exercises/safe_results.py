@@ -20,7 +20,7 @@ _TYPICAL_TIMEOUT_MAX = 5
 _MESSAGE_DELAY = 0.2
 """The share of `minimum` that the exercise allows a message to take."""
 _OVERSHOOT_MAX = 10
-"""How many entries that a follower is known to have a leader may send again after a rejection."""
+"""How many entries that a follower is known to have a leader may send again."""
 
 
 class Unsafe(Exception):
@@ -208,6 +208,10 @@ def progress_after_reply(
         raise Disruptive(f"The leader can only send from a `next_index` between 1 and {len(log)}.")
     if success and new_next > max(next_index, last_sent + 1):
         raise Slow(f"The leader skips entry {new_next - 1}, so the follower may reject the next request.")
+    # Going back by a few entries, or to the start of a term, may overshoot the entries in question.
+    known = min(match_index, prev_index, next_index)
+    if new_next < known - _OVERSHOOT_MAX and log[new_next + 1] < log[known]:
+        raise Slow(f"The leader sends entries {new_next} to {match_index} again, which the follower has.")
     if prev_index != next_index - 1:
         return  # the leader has moved on since this request, and may wait for the reply to a later one
     if success and new_next <= last_sent:
@@ -218,6 +222,3 @@ def progress_after_reply(
         )
     if not success and prev_index > match_index and new_next >= next_index:
         raise Disruptive("The leader never tries an earlier entry, so the follower rejects every request.")
-    # Going back by a few entries, or to the start of a term, may overshoot `match_index`.
-    if not success and new_next < match_index - _OVERSHOOT_MAX and log[new_next + 1] < log[match_index]:
-        raise Slow(f"The leader sends entries {new_next} to {match_index} again, which the follower has.")

@@ -118,7 +118,8 @@ def _replies() -> Calls:
                 if prev_index > 0:  # every log matches at the placeholder
                     yield log, match_index, next_index, prev_index, entries, False
     yield _LONG_LOG, 1, 2, 1, _LONG_LOG[2:], True
-    yield [0, 1, *[2] * 15, 3, 3, 4], 17, 20, 19, [], False
+    for prev_index, success in product((18, 19), _BOOLS):
+        yield [0, 1, *[2] * 15, 3, 3, 4], 17, 20, prev_index, [], success
 
 
 SMALL_CALLS: dict[str, Callable[[], Calls]] = {
