@@ -165,6 +165,17 @@ def end_in_sql(bind: sa.Engine) -> None:
             connection.exec_driver_sql(end)
 
 
+def run_scripts(bind: sa.Engine) -> None:
+    with bind.connect() as connection:
+        raw = connection.connection.dbapi_connection
+        raw.executescript("PRAGMA journal_mode=WAL; PRAGMA foreign_keys=ON;")
+        raw.execute("insert into tags (name) values ('before')")
+        raw.cursor().executescript("insert into tags (name) values ('a;'); begin; delete from tags")
+        raw.rollback()
+        raw.execute("insert into tags (name) values ('never committed')")
+        raw.rollback()
+
+
 def set_version(bind: sa.Engine) -> Any:
     with bind.connect() as connection:
         connection.exec_driver_sql("pragma user_version = 3")
@@ -190,6 +201,7 @@ def reflect(bind: sa.Engine) -> Any:
         use_after_closing,
         begin_explicitly,
         end_in_sql,
+        run_scripts,
         set_version,
         reflect,
     ],

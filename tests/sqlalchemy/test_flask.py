@@ -83,6 +83,35 @@ def test_each_instance_has_its_own_rows_and_a_nested_command_shares_the_session(
     assert_replays(leader)
 
 
+def test_a_command_that_flushes_without_a_commit_fails_and_leaves_no_session(old_app: Any) -> None:
+    notes = importlib.import_module("notes")
+
+    class Notes(notes.Notes, version=2):
+        @oarlock.command
+        @notes.in_app
+        def forget(self) -> None:
+            notes.db.session.add(notes.Note(title="a"))
+            notes.db.session.flush()
+
+    (leader := Leader(Notes())).apply(encode_switch(2))
+    with pytest.raises(oarlock.CommandFailed, match="neither committed nor closed"):
+        leader.submit(Notes.forget)
+    assert (leader.submit(Notes.save, "b"), leader.machine.titles()) == (1, ["b"])
+    assert not notes.db.session.registry.registry
+
+
+def test_an_older_environment_fails_until_it_uses_the_applications_engine(old_app: Any) -> None:
+    notes, path = importlib.import_module("notes"), Path("migrations/env.py")
+    template, usual = path.read_text(), "    connectable = get_engine()"
+    _, corrected = (line[1:] for line in blocks(PAGE, "diff")[1].splitlines())
+    older = "    engine = __import__('sqlalchemy').engine_from_config(config.get_section('alembic'))"
+    path.write_text(template.replace(usual, f"{older}\n    connectable = engine"))
+    with pytest.raises(oarlock.UsageError, match="this URL names no database"):
+        notes.Notes().save("a")
+    path.write_text(template.replace(usual, f"{corrected}\n    connectable = engine"))
+    assert notes.Notes().save("a") == 1
+
+
 def test_a_command_that_only_configures_the_session_gets_one_warning(old_app: Any, caplog: Any) -> None:
     notes = importlib.import_module("notes")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import cProfile
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,7 @@ from typing import Any
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, relationship
 
 import oarlock
 from oarlock import CommandFailed, UsageError
@@ -124,6 +125,54 @@ def test_changes_that_a_failed_nested_command_has_mixed_up_cannot_be_committed(n
     with pytest.raises(CommandFailed, match="cannot be told apart"):
         (teller := Teller(autoflush=False)).run(DEBIT, ["try", nested], COMMIT)
     assert (teller.run(COMMIT), teller.balances()) == ([], UNCHANGED)
+
+
+@pytest.mark.parametrize("lazy", ["select", "dynamic", "write_only"])
+def test_a_failed_nested_command_cannot_add_to_a_collection_that_its_caller_has_changed(lazy: Any) -> None:
+    class Model(DeclarativeBase):
+        pass
+
+    class Node(Model):
+        __tablename__ = "nodes"
+        id = mapped_column(sa.Integer, primary_key=True)
+        parent = mapped_column(sa.ForeignKey("nodes.id"))
+        children = relationship("Node", lazy=lazy)
+
+    class Tree(oarlock.SqliteMachine):
+        schema = """
+            create table nodes (id integer primary key, parent);
+            insert into nodes (id) values (1), (2), (3);
+        """
+
+        @oarlock.command
+        def adopt(self, root: Any, child: Any, fails: bool = False) -> None:
+            (root.children.add if lazy == "write_only" else root.children.append)(child)
+            if fails:
+                raise LookupError
+
+        @oarlock.command
+        def adopt_both(self) -> None:
+            with Session(engine(self)) as session:
+                root, first, second = session.scalars(sa.select(Node))
+                self.adopt(root, first)
+                self.adopt(root, second)
+                with suppress(LookupError):
+                    self.adopt(root, first, fails=True)
+                session.commit()
+
+    with pytest.raises(UsageError, match="cannot be told apart"):
+        Tree().adopt_both()
+
+
+def test_the_work_of_a_nested_command_does_not_grow_with_the_pending_changes() -> None:
+    def calls_for(count: int) -> int:
+        steps = [["try", [["open", str(each), 1]] if each % 2 else [RAISE]] for each in range(count)]
+        (bank := bank_with()()).run([])
+        with cProfile.Profile() as profile:
+            bank.run(steps)
+        return sum(each.callcount for each in profile.getstats())
+
+    assert calls_for(200) < 2.2 * calls_for(100)
 
 
 def test_a_session_that_finds_its_engine_by_the_model_ends_too() -> None:

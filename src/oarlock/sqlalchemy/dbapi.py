@@ -18,7 +18,7 @@ from oarlock.sqlite.chance import NEEDS_UPGRADE
 from oarlock.sqlite.connection import Cursor as Result
 from oarlock.sqlite.machine import Database, Parameters
 from oarlock.sqlite.savepoints import Savepoint, Savepoints
-from oarlock.sqlite.schema import find_tokens
+from oarlock.sqlite.schema import find_tokens, statements_in
 from oarlock.sqlite.statements import dropped_by, examine
 from oarlock.sqlite.store import Store
 
@@ -82,6 +82,19 @@ class Connection:
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
         return self.cursor().execute(sql, parameters)
+
+    def executescript(self, script: str) -> Cursor:
+        """As in `sqlite3`, commit first, and begin no transaction that the script does not ask for."""
+        if not isinstance(self._autocommit, bool):
+            self.commit()
+        cursor, level = self.cursor(), self._isolation_level
+        self._isolation_level = None
+        try:
+            for statement in statements_in(script):
+                cursor.execute(statement)
+        finally:
+            self._isolation_level = level
+        return cursor
 
     def create_function(self, name: str, *arguments: Any, **options: Any) -> NoReturn:
         raise UsageError(
@@ -203,6 +216,11 @@ class Cursor:
         self._check_open()
         self._show(_NO_RESULT)
         return self._show(self.connection.database_for(sql).executemany(sql, map(_adapted, rows)))
+
+    def executescript(self, script: str) -> Self:
+        self._check_open()
+        self.connection.executescript(script)
+        return self._show(_NO_RESULT)
 
     def _show(self, result: Result) -> Self:
         self._result = Result(map(tuple, result), None)  # SQLAlchemy names the columns itself.

@@ -20,6 +20,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from oarlock.errors import UsageError
 from oarlock.sqlalchemy.dbapi import DRIVER
+from oarlock.sqlalchemy.edits import Edits
 from oarlock.sqlite.calls import Call, running_call
 from oarlock.sqlite.statements import examine
 
@@ -48,6 +49,7 @@ class _Use:
     is_contested: bool = False
     writes: int = 0
     commits: int = 0
+    edits: Edits = field(default_factory=Edits)
     spoiled: SessionTransaction | None = None
     """The transaction that has a part of a failed nested command."""
 
@@ -61,7 +63,7 @@ class _Mark(NamedTuple):
 
     writes: int = 0
     commits: int = 0
-    pending: dict[object, object] | None = None
+    pending: tuple[int, ...] = ()
     is_spoiled: bool = False
 
 
@@ -92,19 +94,16 @@ class Sessions:
         return [(session, use) for session, use in held if _is_ours(session, use)]
 
     def mark(self) -> dict[Session, _Mark]:
-        return {
-            session: _Mark(use.writes, use.commits, _pending(session), use.is_spoiled)
-            for session, use in self._ours()
-        }
+        return {session: _mark(session, use) for session, use in self._ours()}
 
     def undo(self, mark: object | None) -> None:
         marks = cast("dict[Session, _Mark]", mark or {})
         for session, use in self._ours():
-            before, pending = marks.get(session, _Mark()), _pending(session)
+            before, pending = marks.get(session, _Mark()), use.edits.summary(session)
             if not (before.pending or before.is_spoiled):
                 if pending or use.writes != before.writes:
                     _discard_changes(session)
-            elif before.is_spoiled or use.commits != before.commits or pending != before.pending:
+            elif before != _Mark(use.writes, use.commits, pending, is_spoiled=False):
                 use.spoiled = session.get_nested_transaction() or session.get_transaction() or session.begin()
 
     def end(self) -> None:
@@ -149,20 +148,10 @@ def _reset(session: Session, use: _Use) -> None:
         getattr(session, "reset", session.close)()
 
 
-def _pending(session: Session) -> dict[object, object]:
-    """Return the changes that a session has not flushed, in a form that later ones do not alter."""
-    pending: dict[object, object] = {inspect(each): None for each in session.deleted}
-    for state in map(inspect, (*session.new, *session.dirty)):
-        values = {name: state.dict[name] for name in state.dict.keys() - state.unmodified}
-        pending[state] = {name: _frozen(value) for name, value in values.items()}
-    return pending
-
-
-def _frozen(value: Any) -> object:
-    for kind in (list, set, dict):
-        if isinstance(value, kind):
-            return kind(value)
-    return value
+def _mark(session: Session, use: _Use) -> _Mark:
+    if pending := use.edits.summary(session):
+        use.edits.watch(session)
+    return _Mark(use.writes, use.commits, pending, use.is_spoiled)
 
 
 def _discard_changes(session: Session) -> None:
