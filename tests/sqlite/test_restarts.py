@@ -334,3 +334,42 @@ async def test_members_that_stop_under_load_have_applied_all_their_statements(cl
         assert not each._drain._has_statements(
             each.raft.snapshots.newest.snapshot.index, each.raft.log.last_index
         )
+
+
+@pytest.mark.parametrize("has_records", [True, False])
+@pytest.mark.parametrize("is_clean", [True, False])
+async def test_another_sqlite_warns_only_if_it_runs_a_statement_again(
+    cluster: Cluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: Any,
+    is_clean: bool,
+    has_records: bool,
+) -> None:
+    monkeypatch.setattr("oarlock.library.consistency.replica_check.INTERVAL", 3600)
+    await stopped_bank(cluster)
+    replica = await cluster.start(Bank)
+    with pytest.raises(oarlock.CommandFailed):
+        await replica.submit(Bank.transfer, "ann", "bob", 5000)
+    if is_clean:
+        await replica.close()
+    else:
+        await replica.submit(Bank.transfer, "ann", "bob", 0)
+        await close_without_snapshot(replica)
+    if not has_records:  # A power failure can lose them.
+        shutil.rmtree(tmp_path / "a/checksums")
+    monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
+    await (await cluster.start(Bank)).submit(Bank.transfer, "ann", "bob", 0)
+    assert caplog.text.count("logged with another SQLite") == (0 if is_clean else 1)
+
+
+@pytest.mark.processes
+async def test_the_last_worker_says_that_it_waits_for_the_snapshot(
+    cluster: Cluster, tmp_path: Path, caplog: Any
+) -> None:
+    caplog.set_level("INFO", "oarlock.library")
+    replica = await cluster.start(Bank, shared=True)
+    await replica.submit(Bank.transfer, "ann", "bob", 5)
+    await replica.close()
+    assert kept(tmp_path) is not None
+    assert "waits for the shared member" in caplog.text

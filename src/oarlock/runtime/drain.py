@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
 import msgspec
 
@@ -53,12 +54,15 @@ class Left(msgspec.Struct, frozen=True, tag="drained"):
     """The last message of a stopping member."""
 
 
+_MESSAGES: Any = Stopping | LogEnd | Left
+
+
 class Drain:
     """One member's part in its own stop, and in those of the others."""
 
     def __init__(self, raft: Raft, host: Host, channel: OutOfBandChannel) -> None:
         self._raft, self._host, self._channel = raft, host, channel
-        self._decode = msgpack_decoder(Stopping | LogEnd | Left).decode
+        self._decode = msgpack_decoder(_MESSAGES).decode
         self._is_stopping = False
         self._log_end: LogEnd | None = None
         self._noticed_at: dict[NodeId, float] = {}

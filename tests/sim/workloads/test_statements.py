@@ -19,6 +19,7 @@ from oarlock.sim.workloads.statements.ledgers import REFUSAL
 from oarlock.sim.workloads.statements.workload import StatementsWorkload
 from oarlock.sqlite.chance import Chance
 from oarlock.sqlite.drafts import Draft
+from oarlock.sqlite.keeper import SqliteKeeper
 from oarlock.sqlite.working_copy import WorkingCopy
 from tests.raft.mutation import Mutation, broken
 from tests.revealing_seeds import FindSeed
@@ -72,7 +73,21 @@ def test_an_old_cluster_begins_to_log_statements() -> None:
     assert (report.failure, report.statements["converted clusters"]) == (None, 1)
 
 
+@pytest.mark.slow
+def test_a_member_starts_with_its_kept_copy(find_seed: FindSeed) -> None:
+    def keeps(seed: int) -> bool:
+        report = simulate(seed)
+        assert report.failure is None
+        return bool(report.statements.get("starts with a kept copy"))
+
+    find_seed(range(20), keeps)
+
+
 PLANTED = [
+    (
+        Mutation("keeps_a_newer_copy", "the kept copy", SqliteKeeper.is_covered_by, "> 0 and", "> 0 or"),
+        "another outcome|different states",
+    ),
     (
         Mutation("runs_ahead_of_its_log", "rule 1", Sequencer._has_applied_log, "return ", "return True or "),
         "another outcome",
