@@ -92,6 +92,22 @@ def test_tables_keep_their_types_inside_a_result(club: Leader, annotation: Any) 
         assert rower.model_dump() == stored.model_dump()
 
 
+def test_a_row_in_the_place_of_a_model_loses_no_related_rows_in_silence(club: Leader, caplog: Any) -> None:
+    class BoatWithCrew(SQLModel):
+        id: int
+        crew: list[Person] = Field(default=[])
+
+    club.submit(Club.join, Rower(born=BORN), Boat())
+    results = Results(BoatWithCrew, "boat")
+    with Session(engine(club.machine)) as session:
+        boat = session.get(Boat, 1)
+        assert results.copy(boat).crew == []
+        assert "in crew, the related rows would be lost" in caplog.text
+        assert [each.born for each in results.copy(BoatWithCrew.model_validate(boat)).crew] == [BORN]
+        with pytest.raises(UsageError, match=r"in crew.*BoatWithCrew\.model_validate"):
+            results.copy(boat)
+
+
 def test_an_expired_result_undoes_its_command(club: Leader) -> None:
     with pytest.raises(UsageError, match=r"session\.refresh.*was undone"):
         club.submit(Club.join, Rower(born=BORN), Boat(), False)
