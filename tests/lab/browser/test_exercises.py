@@ -40,6 +40,7 @@ def test_a_failure_is_played_with_its_deciding_call_the_variables_and_all_logs(o
     outcome = page.locator("#outcome")
     expect(outcome).to_contain_text("3. Granting a vote: violates election safety")
     expect(outcome).to_contain_text("<b>hi</b>")
+    expect(outcome).to_contain_text("cut 1 3: The link between n1 and n3 is cut.")
     expect(page.locator("#violation")).to_contain_text("n1 and n3 both lead term 2")
     expect(page.locator("#ring .member.leader")).to_have_count(2)
     page.get_by_role("button", name="go to the call").click()
