@@ -96,6 +96,45 @@ async def test_members_that_find_no_backup_say_where_they_have_looked(fleet, she
     assert "begins empty" not in caplog.text
 
 
+@pytest.mark.parametrize("initial", ["a", "abc"], ids=["founded", "waiting for the others"])
+async def test_a_member_that_began_empty_by_mistake_says_so_and_spoils_nothing(
+    fleet, shelf, tmp_path, caplog, looks, monkeypatch, initial
+):
+    monkeypatch.setattr(backup_schedule, "FAILURE_SECONDS", 0.1)
+    good = await leave_backups(fleet, shelf)
+    fleet.initial = initial
+    async with fleet.make("a", backups=Shelf(tmp_path / "mistyped")(restore=True)) as member:
+        if initial == "a":
+            await member.query(Counter.read)
+            await member.upgrade()
+            await member.snapshot()
+    async with fleet.make("a", backups=shelf(restore=True)) as member:
+        await until(lambda: gauge(member) and good.name in state_of(member).conflict)
+        assert "move their data directories" in caplog.text
+        await looks(10)
+    assert shelf.files() == [good]
+    await asyncio.to_thread(shutil.rmtree, fleet.directory / "a")
+    await fleet.start(initial, backups=shelf(restore=True))
+    assert await fleet["a"].query(Counter.read) == 1
+
+
+async def test_a_backup_that_vanishes_after_its_listing_is_no_failure(fleet, shelf, caplog, monkeypatch):
+    await fleet.start("a", backups=shelf())
+    first, names = await shelf.gets(await add(fleet["a"])), places._Directory.names
+    await until(lambda: state_of(fleet["a"]).newest and not state_of(fleet["a"]).writing)
+
+    def list_and_prune(place):
+        found = names(place)
+        first.unlink(missing_ok=True)
+        monkeypatch.setattr(places._Directory, "names", names)
+        return found
+
+    monkeypatch.setattr(places._Directory, "names", list_and_prune)
+    await until(lambda: places._Directory.names is names)
+    await shelf.gets(1)
+    assert "have a problem" not in caplog.text
+
+
 async def test_a_healthy_cluster_reports_nothing(fleet, shelf, looks, caplog, monkeypatch):
     def slowly(method):
         return lambda *arguments: time.sleep(0.05) or method(*arguments)

@@ -144,6 +144,15 @@ def test_no_piece_of_a_secret_is_shown(secret, monkeypatch):
         assert piece not in f"{refused.value} {raised.value}".lower()
 
 
+async def test_a_panic_of_a_driver_is_a_failure_of_the_store(store, monkeypatch):
+    def panic(place):
+        raise BaseException("panic")
+
+    monkeypatch.setattr(places._Directory, "names", panic)
+    with pytest.raises(StoreFailure, match="cannot list the backups: BaseException: panic"):
+        await store.call(store.catalog)
+
+
 def test_a_read_only_directory_names_the_setting_of_systemd():
     with pytest.raises(StoreFailure, match="ReadWritePaths"), places.reporting("/share", "write"):
         raise OSError(errno.EROFS, "Read-only file system")

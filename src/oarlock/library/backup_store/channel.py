@@ -132,7 +132,7 @@ class Channel:
             self._check_open()
             with reporting(self._location, action):
                 return step(self._place), None
-        except BaseException as error:
+        except Exception as error:
             return None, error
 
     def _disconnect(self) -> None:

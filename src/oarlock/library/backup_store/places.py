@@ -82,7 +82,7 @@ def reporting(location: str, action: str) -> Iterator[None]:
         yield
     except OarlockError:
         raise
-    except Exception as error:
+    except BaseException as error:  # Rust's panics are no `Exception`, and this thread gets no Ctrl-C.
         reason = _without_secrets_of(location, f"{type(error).__name__}: {error}")
         reason = re.sub(r"\?\S+", "", without_passwords(" ".join(reason.split())))[:_REASON_CHARACTERS_MAX]
         if isinstance(error, OSError) and error.errno == errno.EROFS:

@@ -21,6 +21,7 @@ import msgspec
 from oarlock.errors import Busy, StorageError
 from oarlock.host.clock import monotonic
 from oarlock.library.backup_store.catalog import Catalog, Listed
+from oarlock.library.backup_store.places import StoreFailure
 from oarlock.library.backup_store.settings import Backups
 from oarlock.library.backup_store.sites import Site
 from oarlock.library.backup_store.store import BackupStore
@@ -30,6 +31,7 @@ from oarlock.library.identity import BootstrapArguments
 from oarlock.library.member.backup_sharing import Sharing
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.node.history import landmark_at, logged_id
+from oarlock.node.rules import State
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
 from oarlock.runtime.peer_messages import send, subscribe
@@ -103,6 +105,9 @@ class BackupSchedule:
         """The pause is 0 unless this member has failed to write the backup that is due."""
         self._problem = self._conflict = self._unshared = self._unpruned = ""
         self._failing_since = self._misplaced_since = math.inf
+        self._failed_at = self._began = monotonic()
+        self._is_stranger = False
+        """Whether this cluster was founded empty, and the location only has the backups of others."""
         self._is_unprotected = False
         """What the log has last said."""
         self._sharing = Sharing(_MEMORY_SECONDS)
@@ -129,7 +134,9 @@ class BackupSchedule:
 
     def _unprotected(self) -> float:
         """Return for how long a restore could not be relied on to bring back a recent state."""
-        since = min(self._misplaced_since, self._failing_since + FAILURE_SECONDS)
+        since = self._misplaced_since
+        if self._failed_at >= self._failing_since + FAILURE_SECONDS:
+            since = min(since, self._failing_since)
         return max(self._overdue(), monotonic() - since)
 
     def _overdue(self) -> float:
@@ -163,7 +170,9 @@ class BackupSchedule:
         last_run = adapter.last_run.copy()  # A worker thread may be applying commands.
         # A restore ends all locks and sessions, so their renewals are not worth a backup.
         changes = [index for name, index in last_run.items() if not name.startswith(BUILT_IN)]
-        if self._machine.gate.is_in_force:  # A member that stands by cannot compare what it has loaded.
+        # A member that stands by cannot compare what it has loaded. A stranger may have loaded an empty
+        # state, whose backup would turn off the restore of the real one.
+        if self._machine.gate.is_in_force and not self._is_stranger:
             changes.append(adapter.replaced_at)
         has_changed = max(changes, default=0) > self._covered
         if not has_changed or monotonic() < self._written_at + self._settings.every:
@@ -175,7 +184,8 @@ class BackupSchedule:
         runtime, every, pause = self._runtime, self._settings.every, 0.0
         tried_at = -math.inf
         while not (runtime.failed.done() or runtime.removed.done()):
-            has_news = self._sharing.has_news(self._catalog)
+            is_founding = not logged_id(runtime.raft) and self._catalog.newest() and not self._is_stranger
+            has_news = is_founding or self._sharing.has_news(self._catalog)
             seconds = pause or (_NEWS_SECONDS if has_news else LOOK_SECONDS)
             if (self._has_turn() and not pause) or monotonic() >= tried_at + min(every, seconds):
                 try:
@@ -210,7 +220,8 @@ class BackupSchedule:
         self._problem = str(error)
         # An election or a deployment only delays a backup, which shows once it is overdue.
         if isinstance(error, StorageError):
-            self._failing_since = min(self._failing_since, monotonic())
+            self._failed_at = monotonic()
+            self._failing_since = min(self._failing_since, self._failed_at)
 
     def _has_turn(self) -> bool:
         runtime, machine = self._runtime, self._machine
@@ -233,11 +244,23 @@ class BackupSchedule:
     async def _look(self) -> None:
         """Find out which backup this cluster has."""
         store, reports = self._store, self._sharing.take_reports()
-        self._catalog = catalog = await store.call(store.catalog)
+        catalog = await store.call(store.catalog)
+        while True:
+            try:
+                return await self._examine(catalog, reports)
+            except StoreFailure:
+                # Another member may have pruned a backup since the listing.
+                read, catalog, reports = catalog.ends(), await store.call(store.catalog), {}
+                if all(each.name in catalog.names for each in read):
+                    raise
+
+    async def _examine(self, catalog: Catalog, reports: dict[NodeId, str]) -> None:
+        store, self._catalog = self._store, catalog
         newest = catalog.newest_of(logged_id(self._runtime.raft))
         if newest is not None:
             send(self._runtime, Found(newest.name), self._runtime.others)
         self._sharing.compare(reports, catalog, monotonic())
+        self._is_stranger = newest is None and catalog.newest() is not None and self._was_founded_empty()
         self._note_misplaced(await self._find_conflict(newest), self._describe_unshared())
         if newest is None or await self._is_misleading(newest):
             self._adopt(None, None)
@@ -246,9 +269,19 @@ class BackupSchedule:
             self._adopt(newest if content else None, content)
         self._looked_at = monotonic()
 
+    def _was_founded_empty(self) -> bool:
+        status = self._runtime.status()
+        if status.history is None or status.history.origin != "bootstrap":
+            return False
+        # A member that has only lost its disk bootstraps, too, until its cluster replaces it.
+        is_waiting = status.state == State.BOOTSTRAPPING and monotonic() > self._began + FAILURE_SECONDS
+        return is_waiting or bool(logged_id(self._runtime.raft))
+
     async def _find_conflict(self, newest: Listed | None) -> str:
         """Return why this member would refuse the newest backup, had all members lost their data."""
         store, catalog, origin = self._store, self._catalog, self._origin
+        if self._is_stranger and (other := catalog.newest()):
+            return f"{store.name} has {other.name}, but this member's cluster began empty, and not from that"
         # A cluster that has just moved is not in doubt for long, and a member that only joins never restores.
         if newest is None or newest != catalog.newest() or not (origin.members or origin.bootstrap_expect):
             return catalog.conflict() and f"{store.name} {catalog.conflict()}"
@@ -269,7 +302,12 @@ class BackupSchedule:
 
     def _note_misplaced(self, conflict: str, unshared: str) -> None:
         if conflict and not self._conflict:
-            _log.warning("%s: give each cluster a location of its own", conflict)
+            _log.warning(
+                "%s. If a cluster has begun empty by mistake, stop its members, move their data directories "
+                "and its backups away, and start them again. Otherwise, give each cluster a location of its "
+                "own",
+                conflict,
+            )
         if unshared and not self._unshared:
             _log.warning("%s", unshared)
         self._conflict, self._unshared = conflict, unshared

@@ -98,8 +98,8 @@ class StoreSource:
         if (site := store.site_of(newest)).has_other_token_than(own):
             return (
                 f"the newest backup, {path}, is another cluster's: its cluster_token is {site.token!r}, and "
-                f"this member's is {own.token!r}. Give each cluster a location of its own. To start from the "
-                f"other cluster's data, {_BY_HAND}"
+                f"this member's is {own.token!r}. If this is that cluster, correct cluster_token. Otherwise, "
+                f"give each cluster a location of its own. To start from the other's data, {_BY_HAND}"
             )
         if not self._settings.restore:
             return (
