@@ -100,7 +100,7 @@ class Rollout:
         self._logged: tuple[Term, bytes] = (0, b"")
         """The term and the command of the last switch that this member proposed."""
         runtime.startup.require(Step.VERSIONS, self._is_settled)
-        runtime.explain_wait = lambda: MIGRATING if self.is_migrating else ""
+        runtime.explain_wait = self._explain_wait
 
     async def run(self) -> None:
         """Announce and switch. Runs until cancelled."""
@@ -147,6 +147,13 @@ class Rollout:
     def is_migrating(self) -> bool:
         """Whether commands wait for an upgrade of the database."""
         return any(each is not None and each.is_migrating for each in self._announced().values())
+
+    def _explain_wait(self) -> str:
+        if self.is_migrating:
+            return MIGRATING
+        sequencer = self._runtime.sequencer
+        name = "" if sequencer is None else sequencer.long_command()[0]
+        return name and f"the command {name} has been running for a long time, and calls wait for it"
 
     def obstacle(self, version: int) -> str:
         """Return what prevents the cluster from switching to a version, or "" if nothing does."""

@@ -44,6 +44,7 @@ from oarlock.machine.values.calls import Call
 from oarlock.node.history import logged_id
 from oarlock.raft import NodeId
 from oarlock.runtime.peer_messages import send, subscribe
+from oarlock.runtime.rollout import MIGRATING
 from oarlock.runtime.startup import Step
 from oarlock.tls import Acceptor, server_context, stop_listening
 from oarlock.transport.tcp import listen_problem
@@ -329,8 +330,11 @@ class RemoteService(Service):
                 if not runtime.stands_by:
                     frontend.reads.check_readable()
                 problem = "its link to the leader is too slow" if frontend.runtime.forwards_slowly else ""
+            except RequestTimeout as error:
+                why = MIGRATING if error._why == MIGRATING else runtime.explain_wait()
+                problem = why if why and runtime.leader_id else "it cannot reach a quorum"
             except RequestError as error:
-                problem = "it cannot reach a quorum" if isinstance(error, RequestTimeout) else str(error)
+                problem = str(error)
             history_id = logged_id(runtime.raft)
             if (news := (problem, history_id, runtime.leader_id, runtime.is_contested())) != announced:
                 self._problem, announced = problem, news

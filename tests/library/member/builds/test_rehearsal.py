@@ -10,7 +10,7 @@ import pytest
 import oarlock
 from oarlock.library.consistency.build_rules import Condition
 from tests.library.member.builds import test_deployment
-from tests.polling import PATIENCE, until
+from tests.polling import PATIENCE, eventually, until
 
 pytestmark = pytest.mark.slow
 shops = test_deployment.shops
@@ -35,12 +35,18 @@ class TaggedNotes(Notes, version=2):
         self.db.execute("alter table notes add column tag")
 
 
+@pytest.fixture(autouse=True)
+def _no_upgrade_has_run() -> None:
+    runs.clear()
+    while may_end.acquire(blocking=False):
+        pass
+
+
 def roster_of(replica):
     return replica._access._components.builds._roster
 
 
 async def test_a_migration_is_rehearsed_once_whoever_goes_on(shops, monkeypatch) -> None:
-    runs.clear()
     await shops.start("abc", Notes, election_timeout=1.0)
     await shops.deploy("a", TaggedNotes, election_timeout=1.0)
     await shops.deploy("b", TaggedNotes, election_timeout=1.0, waits=False)
@@ -65,3 +71,21 @@ async def test_a_migration_is_rehearsed_once_whoever_goes_on(shops, monkeypatch)
         await client.within(PATIENCE).submit(Notes.add)
     assert runs.count("rehearsal") == 1
     assert runs[:2] == ["rehearsal", "run"]
+
+
+async def test_a_new_client_of_a_sole_member_hears_of_its_migration(shops) -> None:
+    await shops.start("a", Notes)
+    await shops.deploy("a", TaggedNotes, waits=False)
+    await until(lambda: runs)
+
+    async def has_heard() -> bool:
+        with pytest.raises(oarlock.RequestTimeout) as raised:
+            async with oarlock.connect(TaggedNotes, shops.serve["a"], request_timeout=1) as client:
+                await client.submit(Notes.add)
+        return "a migration is running" in str(raised.value)
+
+    try:
+        await eventually(has_heard)
+    finally:
+        may_end.release(2)
+    await shops["a"].submit(Notes.add)
