@@ -17,6 +17,7 @@ READERS_OF_TEXTS = {
     "machine/error_texts.py": ["our own, from older releases and cached outcomes"],
     "machine/values/gate.py": ["msgspec's"],
     "machine/encoding/reader.py": ["msgspec's"],
+    "monitoring/sqlite_findings.py": ["a warning in a status, by the constant from which it was made"],
     "node/suspect_data.py": ["our own, as 0.1 has stored them"],
     "sqlite/capture.py": ["SQLite's"],
     "sqlite/writer.py": ["those of `sqlite3` for a callback that had no stack left, which have no code"],
