@@ -282,6 +282,41 @@ async def test_a_start_does_not_wait_for_a_damaged_snapshot_but_replaces_it(
     await check_bank(await cluster.start(Bank))
 
 
+@pytest.mark.parametrize("groups", [(("a",), ("b",)), (("a", "c"), ("b",))])
+async def test_only_rows_that_another_member_shares_enter_the_last_snapshot_of_a_dispute(
+    cluster: Cluster, tmp_path: Path, caplog: Any, groups: Any
+) -> None:
+    replica = await cluster.start(Bank)
+    await replica.submit(Bank.transfer, "ann", "bob", 5)
+    replica._access.running().difference = oarlock.runtime.status.Difference(
+        command="", index=1, state=True, members=groups, wrong=False
+    )
+    await replica.close()
+    is_shared = len(groups[0]) > 1
+    assert (len(snapshots(tmp_path)), kept(tmp_path)) == (is_shared, None)
+    assert ("no snapshot covers" in caplog.text) != is_shared
+
+
+async def test_a_stop_that_is_cancelled_while_it_drains_still_ends_raft(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def for_ever(*_: object) -> None:
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    has_begun, replica = asyncio.Event(), await cluster.start(Bank)
+    await replica.submit(Bank.transfer, "ann", "bob", 5)
+    runtime = replica._access.running()
+    monkeypatch.setattr(runtime._drain, "learn_commits", for_ever)
+    stopping = asyncio.ensure_future(runtime.close())
+    await has_begun.wait()
+    stopping.cancel()
+    await asyncio.wait([stopping])
+    assert (runtime.is_running, runtime._ready_loop._stopped) == (False, True)
+    await runtime._snapshots.close()
+    await runtime._storage.close()
+
+
 async def test_an_older_reader_makes_the_last_snapshot_use_a_copy(cluster: Cluster, tmp_path: Path) -> None:
     replica = await cluster.start(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 0, "", 0)

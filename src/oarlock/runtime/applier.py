@@ -355,7 +355,7 @@ class Applier:
                 results = error
             self._task = None
             if self._stopped:
-                return self._note_last_batch(ready.committed[-1].index)
+                return self._note_last_batch(ready.committed[-1].index, results)
             if isinstance(results, IncompatibleCode):
                 self.halt(results)
                 self._hold(ready)
@@ -370,9 +370,11 @@ class Applier:
             self.host.fail(error)
         self.host.wake()
 
-    def _note_last_batch(self, index: Index) -> None:
+    def _note_last_batch(self, index: Index, results: list[Any] | IncompatibleCode) -> None:
         """Keep the snapshot of a stopping member from having a state that is ahead of its index."""
-        if self.machine.applied_index == index:
+        if isinstance(results, IncompatibleCode):
+            self.halted = results
+        elif self.machine.applied_index == index:
             self.raft.applied(index)
         else:
             self.halted = Busy("it has stopped in the middle of a batch")

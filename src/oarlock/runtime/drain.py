@@ -35,6 +35,8 @@ _DRAIN_TIMEOUTS = 1.0
 """For how many election timeouts a member waits for the commits. A leader of Oarlock 0.8 does not answer."""
 _NOTICE_TIMEOUTS = 0.5
 """For how many election timeouts a notice counts, and a member's last messages may follow it."""
+_LAG_ENTRIES_MAX = 4096
+"""A member that lacks more entries does not keep the leader waiting. It gets a snapshot later."""
 _APPLY_SECONDS = 10.0
 """How long a stopping member goes on applying a backlog."""
 
@@ -127,8 +129,7 @@ class Drain:
         raft, clock = self._raft, self._host.clock
         self._is_stopping = True
         deadline = clock() + _DRAIN_TIMEOUTS * raft.config.election_timeout
-        # A member that fetches a snapshot is far behind, and would only keep the leader waiting.
-        while is_sound() and raft.snapshots.fetching is None and clock() < deadline:
+        while is_sound() and not self._is_far_behind() and clock() < deadline:
             self._tell_others(Stopping())
             if (leading := raft.leading) is not None:
                 for peer in leading.progress:
@@ -138,6 +139,10 @@ class Drain:
             if self._knows_commits():
                 break
         self._tell_others(Left())
+
+    def _is_far_behind(self) -> bool:
+        lag = 0 if self._log_end is None else self._log_end.index - self._raft.log.last_index
+        return lag > _LAG_ENTRIES_MAX or self._raft.snapshots.fetching is not None
 
     def _knows_commits(self) -> bool:
         raft, end = self._raft, self._log_end
@@ -158,6 +163,11 @@ class Drain:
             if not self._has_statements(raft.applied_index, raft.commit_index):
                 break
             await asyncio.sleep(_POLL_SECONDS)
+
+    @property
+    def has_applied_all(self) -> bool:
+        """Whether the log has no statements that this member has not applied."""
+        return not self._has_statements(self._raft.applied_index, self._raft.log.last_index)
 
     def _has_statements(self, after: Index, last: Index) -> bool:
         log = self._raft.log

@@ -389,26 +389,17 @@ class Runtime:
 
     async def close(self) -> None:
         """Stop the member. Pending requests fail with `Stopped`. The stored data is kept. Idempotent."""
-        is_active = self.sequencer is not None and self.sequencer.is_active
-        drain = self._drain if self.snapshot_at_close and is_active else None
-        if drain is not None and not self._closed:
-            await drain.learn_commits(self._is_sound)
         if self._closed:
             return
         self._closed = True
         self._conditions.close()
         if self._ready_loop is not None:
-            self._transport.unregister(self._group)
-            self.out_of_band.close()
-            self._transport.connection_observers.remove(self._events.connection)
-            if self._admission is not None:
-                await self._admission.close()
-            if self._on_progress in self._progress_observers:
-                self._progress_observers.remove(self._on_progress)
-            if self._failure_detector is not None:
-                self._failure_detector.stop()
-            if drain is not None:
-                await drain.apply_commits(self._is_sound)
+            is_active = self.sequencer is not None and self.sequencer.is_active
+            drain = self._drain if self.snapshot_at_close and is_active else None
+            try:
+                await self._stop_participating(drain)
+            finally:  # The caller may lose its patience.
+                self._ready_loop.stop()
             await self._ready_loop.close()
             self._addresses.close()
             for task in (self._updating_entry, self._following_priorities):
@@ -418,10 +409,29 @@ class Runtime:
             await self._fetching.close()
             await self._write_last_snapshot()
             await self._snapshots.close()
+            if drain is not None:
+                self._warn_of_replay(drain)
             await self._keep_state()
         self._proposals.close()
         self._reads.close()
         await self._storage.close()
+
+    async def _stop_participating(self, drain: Drain | None) -> None:
+        try:
+            if drain is not None:
+                await drain.learn_commits(self._is_sound)
+        finally:
+            self._transport.unregister(self._group)
+            self.out_of_band.close()
+            self._transport.connection_observers.remove(self._events.connection)
+        if self._admission is not None:
+            await self._admission.close()
+        if self._on_progress in self._progress_observers:
+            self._progress_observers.remove(self._on_progress)
+        if self._failure_detector is not None:
+            self._failure_detector.stop()
+        if drain is not None:
+            await drain.apply_commits(self._is_sound)
 
     def _is_sound(self) -> bool:
         is_trusted = self.halted is None and not self.raft.unverified
@@ -447,13 +457,32 @@ class Runtime:
                 await self._snapshot_now()
 
     def _wants_last_snapshot(self) -> bool:
-        keeper, newest = self._keeper, self._snapshots.newest
+        keeper = self._keeper
         if self._snapshots.needs_replacement:
             return True
         if keeper is None or not self.snapshot_at_close:
             return self.snapshot_at_close
-        is_covered = newest is not None and keeper.is_covered_by(newest.snapshot.index)
-        return not (is_covered or keeper.has_wrong_rows)
+        # The snapshot would replace the log, from which the next start can still rebuild the right rows.
+        return not (self._are_rows_covered() or keeper.is_in_doubt or self._differs_from_all())
+
+    def _are_rows_covered(self) -> bool:
+        keeper, newest = self._keeper, self._snapshots.newest
+        return keeper is not None and newest is not None and keeper.is_covered_by(newest.snapshot.index)
+
+    def _differs_from_all(self) -> bool:
+        """Whether the members differ, and no other one has this member's state."""
+        if self.difference is None or self.difference.settled:
+            return False
+        return (member_name(self.raft, self.node_id),) in self.difference.members
+
+    def _warn_of_replay(self, drain: Drain) -> None:
+        if not (
+            self.failed.done() or self.removed.done() or (self._are_rows_covered() and drain.has_applied_all)
+        ):
+            _log.warning(
+                "this member stops with statements that no snapshot covers, and its next start runs them: "
+                "start it with the same SQLite, because another one may compute other rows"
+            )
 
     async def _keep_state(self) -> None:
         """Leave a database to the next start, unless there is any doubt about it."""

@@ -20,6 +20,7 @@ from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots.state_sums import StateSums
 from oarlock.sqlite.checksums import add_checksums
 from oarlock.sqlite.connection import code_of, connect
+from oarlock.sqlite.damage import hints_at_damage
 from oarlock.sqlite.resources import Resources
 from oarlock.sqlite.space import WAL_BYTES
 from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
@@ -154,7 +155,7 @@ class DatabaseCapture:
         try:
             yield
         except (OSError, sqlite3.Error) as error:
-            if getattr(error, "errno", None) != errno.ENOSPC:
+            if hints_at_damage(error):
                 self._source.doubt()
             raise CaptureFailed(f"cannot copy {self._source.path}: {error}") from error
 

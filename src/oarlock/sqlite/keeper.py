@@ -85,14 +85,14 @@ class SqliteKeeper:
     def note_installed(self, index: int) -> None:
         self._store.copy.is_written, self.changed_at = False, index
 
-    def note_wrong_rows(self) -> None:
-        self._store.copy.has_wrong_rows = True
+    def doubt(self) -> None:
+        self._store.copy.doubt()
 
     # ---- At the stop
 
     @property
-    def has_wrong_rows(self) -> bool:
-        return self._store.copy.has_wrong_rows
+    def is_in_doubt(self) -> bool:
+        return self._store.copy.is_in_doubt
 
     def is_covered_by(self, index: int) -> bool:
         return index > 0 and self.changed_at <= index and not self._store.copy.is_written

@@ -20,6 +20,7 @@ from time import monotonic  # `storm` replaces the attribute of the module.
 
 from oarlock.errors import DiskFailure
 from oarlock.sqlite.connection import Connection, connect
+from oarlock.sqlite.damage import hints_at_damage
 
 _log = logging.getLogger("oarlock.sqlite")
 
@@ -43,14 +44,14 @@ class Space:
     """The disk space of one working copy. Call its methods between transactions.
 
     Attributes:
-        has_failed: Whether an attempt to give space back has ever failed, which may have been due to damage.
+        has_seen_damage: Whether an attempt to give space back has ever hinted at damage.
     """
 
     def __init__(self, path: Path, writer: Connection) -> None:
         self._path, self._wal, self._writer = path, Path(f"{path}-wal"), writer
         self._page_bytes = self._read("page_size")
         self._can_shrink = bool(self._read("auto_vacuum"))
-        self._is_scarce = self.has_failed = False
+        self._is_scarce = self.has_seen_damage = False
         self._retry_at = self._look_at = 0.0
         self._pause = _RETRY_SECONDS
         self._look_at_changes = 0
@@ -122,7 +123,7 @@ class Space:
         try:
             yield
         except (OSError, sqlite3.Error, DiskFailure) as error:
-            self.has_failed = True
+            self.has_seen_damage |= hints_at_damage(error.__cause__ or error)
             self._retry_at = monotonic() + self._pause
             self._pause = min(2 * self._pause, _RETRY_SECONDS_MAX)
             _log.warning(

@@ -64,7 +64,6 @@ class WorkingCopy:
         slow_queries: The queries in threads, which do the same.
         failure: The local error after which the rows cannot be trusted.
         is_written: Is set by whatever may commit a change of the rows.
-        has_wrong_rows: Whether other members have contradicted the rows.
 
     Raises:
         OSError, sqlite3.Error, DiskFailure: The database cannot be created.
@@ -78,7 +77,7 @@ class WorkingCopy:
         has_member: bool,
         existing: Path | None = None,
     ) -> None:
-        self.is_written = self._is_in_doubt = self.has_wrong_rows = False
+        self.is_written = self._is_in_doubt = False
         self.holds: set[object] = set()
         self.slow_queries: set[Pin] = set()
         self._has_checkpoints: bool | None = None
@@ -126,9 +125,8 @@ class WorkingCopy:
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether anything has hinted at damage, so that the file must not outlast this process."""
-        has_failed = self.writer.has_seen_corruption or self.space.has_failed
-        return has_failed or self._is_in_doubt or self.has_wrong_rows
+        """Whether anything has hinted at damage, so that the next start has to rebuild the database."""
+        return self._is_in_doubt or self.writer.has_seen_corruption or self.space.has_seen_damage
 
     def doubt(self) -> None:
         self._is_in_doubt = True
@@ -241,7 +239,7 @@ class WorkingCopy:
     def end_query(self, reader: Connection) -> None:
         reader.close_cursors()
         failure, reader.failure = reader.failure, None
-        if failure is not None or reader.has_seen_corruption:
+        if reader.has_seen_corruption:
             self.doubt()
         if failure is not None:
             # A query that only lacks the room for a sort must not stop each member on which it is retried.

@@ -268,8 +268,9 @@ class ReplayCheck:
         first = "start the previous code and stop it cleanly, which writes a snapshot"
         if self.needs_no_code:
             return (
-                "SQLite has changed. To keep what was acknowledged, start the member with the previous "
-                f"SQLite, and stop it cleanly. To accept the new outcome instead, remove {self._directory}"
+                "SQLite has changed. To keep what was acknowledged, start the members with the previous "
+                "SQLite, wait until they are healthy, and stop them cleanly. To accept the new outcome "
+                f"instead, remove {self._directory}"
             )
         if not self._adapter.can_snapshot:
             first = "annotate the attributes in the body of the previous class, run it, and stop it cleanly"

@@ -25,12 +25,12 @@ class Keeper(Protocol):
     def claim(self, snapshot: str) -> bool:
         """Return whether that copy equals the named snapshot, which the caller then has to prepare next."""
 
-    def note_wrong_rows(self) -> None:
+    def doubt(self) -> None:
         """Note that other members have contradicted the rows."""
 
     @property
-    def has_wrong_rows(self) -> bool:
-        """Whether they have, so that the log has to rebuild the database."""
+    def is_in_doubt(self) -> bool:
+        """Whether they have, or there was a sign of damage, so that the log has to rebuild the database."""
 
     def is_covered_by(self, index: int) -> bool:
         """Whether the snapshot at an index, which this process has written or installed, has these rows."""
