@@ -91,12 +91,7 @@ class Survey(NamedTuple):
 def survey_code(adapter: MachineAdapter) -> Survey:
     """Describe the code of a state machine that is still in its initial state."""
     served, by_name, upgrades = adapter.backend.machine, adapter.commands.by_name, adapter.commands.upgrades
-    methods: dict[str, tuple[Any, object]] = {
-        name: (each.method.__func__, each.method.__self__)  # type: ignore[attr-defined]
-        for name, each in by_name.items()
-    }
-    if served is not adapter.machine:
-        methods["apply"] = served.apply, None
+    methods = _methods(adapter)
     others = [type(each).__init__ for each in (served, *adapter.parts)] + [each for _, each in upgrades]
     with_bodies = [name for name in by_name if adapter.executor is not None and not name.startswith(BUILT_IN)]
 
@@ -111,10 +106,6 @@ def survey_code(adapter: MachineAdapter) -> Survey:
     sums = _checksums(
         found, _text_of, [*command_roots.values(), *other_roots, *logic_roots.values(), *upgrade_roots]
     )
-    bodies = _checksums(found, _body_of, body_roots.values())
-    ask_for_version = {
-        root for each in found if _body_of(each) == _READS_VERSION for root in roots_in(found[each])
-    }
     code = _code(
         adapter,
         commands={name: sums[root] for name, root in command_roots.items()},
@@ -125,8 +116,25 @@ def survey_code(adapter: MachineAdapter) -> Survey:
         code,
         crc32(msgspec.msgpack.encode([(version, sums[root]) for root, version in upgrade_roots.items()])),
         _names_in(found, set_of([*logic_roots.values(), *upgrade_roots])),
-        {name: bodies[root] for name, root in body_roots.items() if root not in ask_for_version},
+        _bodies(found, body_roots),
     )
+
+
+def _methods(adapter: MachineAdapter) -> dict[str, tuple[Any, object]]:
+    """Return the function of each command, with its state machine."""
+    methods: dict[str, tuple[Any, object]] = {
+        name: (each.method.__func__, each.method.__self__)  # type: ignore[attr-defined]
+        for name, each in adapter.commands.by_name.items()
+    }
+    if (served := adapter.backend.machine) is not adapter.machine:
+        methods["apply"] = served.apply, None
+    return methods
+
+
+def _bodies(found: Mapping[_Finding, int], roots: dict[str, int]) -> dict[str, int]:
+    sums = _checksums(found, _body_of, roots.values())
+    asking = {root for each in found if _body_of(each) == _READS_VERSION for root in roots_in(found[each])}
+    return {name: sums[root] for name, root in roots.items() if root not in asking}
 
 
 def _code(
