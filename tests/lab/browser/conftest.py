@@ -70,9 +70,6 @@ class Pages:
         errors, self.errors = self.errors, []
         return errors
 
-    def close(self) -> None:
-        self._page.close()
-
 
 @pytest.fixture(scope="package")
 def pages(browser: Browser) -> Pages:
@@ -86,11 +83,13 @@ def open_page(pages: Pages) -> Iterator[Pages]:
     assert not pages.leave()
 
 
+@pytest.fixture(scope="package")
+def phone_pages(browser: Browser) -> Pages:
+    return Pages(browser, is_mobile=True)
+
+
 @pytest.fixture
-def open_on_phone(browser: Browser) -> Iterator[Pages]:
+def open_on_phone(phone_pages: Pages) -> Iterator[Pages]:
     """Like `open_page`, in a tab that honours the page's viewport tag."""
-    pages = Pages(browser, is_mobile=True)
-    yield pages
-    errors = pages.leave()
-    pages.close()
-    assert not errors
+    yield phone_pages
+    assert not phone_pages.leave()

@@ -80,6 +80,7 @@ def test_a_phone_shows_the_logs_or_the_selection_below_the_picture(lab, visit):
     expect(page.locator("#logs")).to_be_hidden()
     press(page, *centre(page.get_by_role("button", name="show logs")))
     expect(page.locator("#chosen")).to_be_hidden()
+    expect(page.locator("#logs")).to_be_visible()
     assert hidden(page, ".logs .entry, .member .body, #play") == []
 
 
@@ -99,6 +100,18 @@ def test_a_pointer_cuts_and_restores_a_link_and_stops_a_member(lab, visit):
         expect(page.get_by_role("button", name=re.compile(f"^{name},.* {outcome}"))).to_be_visible()
         expect(page.locator("#menu")).to_be_hidden()
     assert page.evaluate("scrollY") == 0
+
+
+@screens([PHONE])
+def test_the_tap_that_closes_the_actions_cuts_no_link(lab, visit):
+    page = visit(link(lab, FIVE, 3))
+    press(page, *centre(circle(page, "n2")))
+    expect(page.locator("#menu")).to_be_visible()
+    press(page, *middle(page, "n4", "n5"))
+    expect(page.locator("#menu")).to_be_hidden()
+    press(page, *middle(page, "n1", "n5"))
+    expect(link_between(page, "n1", "n5")).to_have_class("link cut")
+    expect(page.locator(".link.cut")).to_have_count(1)
 
 
 @screens([SMALL_LAPTOP, PHONE])

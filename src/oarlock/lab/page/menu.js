@@ -19,7 +19,17 @@ export class Menu {
     parent.querySelector("svg").after(this.list);
     moveByArrows(this.list);
     const closeIfOutside = ({ target }) => this.list.contains(target) || this.member?.contains(target) || this.close();
-    document.addEventListener("pointerdown", closeIfOutside);
+    // On a phone, most of the picture is within reach of a link. The tap that closes the menu must not cut one.
+    let tapCloses = false;
+    document.addEventListener("pointerdown", (event) => {
+      tapCloses = Boolean(this.member) && event.pointerType === "touch";
+      closeIfOutside(event);
+    });
+    const spareLinks = (event) => {
+      if (tapCloses && event.target.closest(".link")) event.stopPropagation();
+      tapCloses = false;
+    };
+    parent.addEventListener("click", spareLinks, { capture: true });
     document.addEventListener("focusin", closeIfOutside);
     document.addEventListener("keydown", ({ key }) => key === "Escape" && this.close());
     new ResizeObserver(() => this.member && this.place()).observe(parent);
