@@ -97,7 +97,7 @@ class Roster:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the others have had time to notice the latest loss of a member, and to report anew."""
+        """Whether the others have had time to report anew, if a member with pending upgrades was lost."""
         return self._clock() >= self._unsettled_until
 
     def silent(self) -> list[NodeId]:
@@ -114,7 +114,8 @@ class Roster:
         """Forget the members that are gone, and send this member's report if it has changed or is due."""
         column, own_id = self._column, self.runtime.node_id
         column.expire()
-        if any(member != own_id and member not in column.current for member in self.reports):
+        lost = self.reports.keys() - {own_id, *column.current}
+        if any(self.reports[member].is_unmigrated for member in lost):
             self._unsettled_until = self._clock() + 2 * REPEAT_SECONDS
         versions = self._rollout.latest()
         self.gate.is_manual = any(each is not None and not each.automatic for each in versions.values())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -107,7 +108,8 @@ class Router:
         self._link: PeerLink | None = None
         self.wake: Callable[[], None] = lambda: None
         self._route = self._in_flight = self._pending = self._pending_bytes = 0
-        self._routed_at = 0.0
+        self._drain_began = math.inf
+        """When a command first had to wait for those on `_route`."""
         self._reads: dict[asyncio.Timeout, bool] = {}
         """What interrupts each pending read, and whether that read is local."""
         self._was_local = self._is_closed = False
@@ -190,8 +192,10 @@ class Router:
         if (is_serving and is_barred) or (not tenure.number and self._awaits_first_build()):
             return None
         route = stamp if is_serving else ELSEWHERE
-        would_overtake = is_stamped and route != self._route and self._in_flight
-        return None if would_overtake and self._clock() <= self._routed_at + _DRAIN_SECONDS else route
+        if is_stamped and route != self._route and self._in_flight:  # It would overtake those commands.
+            self._drain_began = min(self._drain_began, self._clock())
+            return None if self._clock() <= self._drain_began + _DRAIN_SECONDS else route
+        return route
 
     def depart(
         self, ticket: Ticket, call: Call, entry: bytes, stamp: int, repeat: Callable[[Ticket], None]
@@ -207,7 +211,7 @@ class Router:
 
     def _take_off(self, ticket: Ticket, route: int) -> None:
         if ticket.is_stamped:
-            self._route, self._routed_at, self._in_flight = route, self._clock(), self._in_flight + 1
+            self._route, self._drain_began, self._in_flight = route, math.inf, self._in_flight + 1
 
     def land(self, ticket: Ticket) -> None:
         """Note that a command can no longer be overtaken."""
