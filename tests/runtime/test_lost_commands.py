@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 import oarlock
-from oarlock.runtime.lost_commands import lost_error
+from oarlock.machine.lost_commands import lost_error
 from oarlock.runtime.proposals import Proposals
 from tests.library.remote.test_protocol import ADD, CLOSES, Scripted, opened
 from tests.runtime.test_proposals import ORIGIN, OTHER, World

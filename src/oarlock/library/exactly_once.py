@@ -20,7 +20,7 @@ from oarlock.errors import (
     with_code,
 )
 from oarlock.machine import Refused
-from oarlock.runtime.lost_commands import pause_after
+from oarlock.machine.lost_commands import pause_after
 
 ATTEMPT_SECONDS = 2.0
 """How long to wait for a response before retrying a command."""

@@ -11,7 +11,7 @@ and `parts` (nested state machines). The other packages describe themselves: `en
 `versions` supports rolling upgrades of a class, and `levels` those of Oarlock. `topics` says which queries a
 command can affect. `context` fixes the context variables with which the application's code runs.
 `direct_calls` and `fingerprints` detect bugs of the application, and `tracebacks` keeps failures from holding
-memory. `byte_commands` has what callers need of a `Machine`.
+memory. `byte_commands` has what callers need of a `Machine`, and `lost_commands` how soon they retry.
 
 These exports are legacy: `Parts`, `MachineAdapter`, `OUTSTANDING_MAX`, `Refused`, `check_method`,
 `name_of_part`, `prepare_query`, `run_query` and the `encode_` functions.
