@@ -2,8 +2,8 @@
 
 The class has many commands on many models of SQLAlchemy, and the member has a build. SQLAlchemy comes from
 the virtual environment, or from a folder that `pip install --target` has filled. The times are CPU times,
-include the start of Python, and the bytecode is cached. The exit status is 1 if a start takes longer than
-twice the import plus two seconds.
+include the start of Python, and the bytecode is cached. The exit status is 1 if the first command ends
+later than twice the import plus two seconds.
 
     .venv/bin/python benchmarks/member_start.py [--rounds 5] [--commands 100] [--models 50]
 """
@@ -69,8 +69,9 @@ logging.disable(logging.WARNING)  # A busy machine causes warnings about slow co
 with tempfile.TemporaryDirectory() as data_dir:
     options = {"initial_cluster": sys.argv[1], "request_timeout": 600, "build": "one"}
     with Replica(Shop(), name="a", data_dir=data_dir, **options) as replica:
+        started = time.process_time()
         replica.submit(Shop.command0, "oar")
-        print(imported, time.process_time())
+        print(imported, started, time.process_time())
 """
 
 
@@ -82,15 +83,14 @@ def source_of_class(commands: int, models: int) -> str:
     return "".join(parts)
 
 
-def import_and_start(path: list[Path]) -> tuple[float, float]:
-    """Return the CPU time of a new process after its import, and after its first command."""
+def import_and_start(path: list[Path]) -> list[float]:
+    """Return the CPU time of a new process after its import, its start, and its first command."""
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, path))}
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     with socket.create_server(("127.0.0.1", 0)) as probe:
         cluster = f"a=http://127.0.0.1:{probe.getsockname()[1]}"
     output = subprocess.check_output([sys.executable, "-c", START, cluster], env=environment, timeout=900)
-    imported, started = map(float, output.split())
-    return imported, started
+    return [*map(float, output.split())]
 
 
 def main() -> int:
@@ -109,12 +109,12 @@ def main() -> int:
         for name, path in {"virtual environment": [program], "--target": [program, packages]}.items():
             import_and_start(path)  # This run writes the bytecode.
             rounds = [import_and_start(path) for _ in range(options.rounds)]
-            imported, started = map(median, zip(*rounds, strict=True))
+            imported, started, served = map(median, zip(*rounds, strict=True))
             limit = 2 * imported + 2
-            is_late |= started > limit
-            rows.append([name, *(rounded(each, "s") for each in (imported, started, limit))])
+            is_late |= served > limit
+            rows.append([name, *(rounded(each, "s") for each in (imported, started, served, limit))])
     print(machine())
-    print_table(["packages", "import", "until the first command", "limit"], rows)
+    print_table(["packages", "import", "until the start", "until the first command", "limit"], rows)
     return int(is_late)
 
 

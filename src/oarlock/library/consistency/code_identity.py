@@ -39,6 +39,7 @@ from oarlock.machine.snapshots.reach import default_factories
 
 _CONSTANT_VALUES_MAX = 10_000
 _READS_VERSION = "machine_version"
+_LOCALS, _VARIABLES = {*dis.haslocal}, {*dis.haslocal, *dis.hasfree}
 _DEFINITIONS = (FunctionType, type, ModuleType)
 _NO_DEFAULTS = (None, None)
 """Most functions have these, and one object is described only once."""
@@ -353,7 +354,7 @@ def _read(code: CodeType) -> _Bytecode:
     body_steps: list[tuple[str, Any]] = []
     names, functions, shared = {*code.co_names}, {code.co_name}, (*code.co_cellvars, *code.co_freevars)
     for each in dis.get_instructions(code):
-        argument = in_body = each.arg if each.opcode in dis.haslocal else each.argval
+        argument = in_body = each.arg if each.opcode in _LOCALS else each.argval
         if isinstance(argument, CodeType):
             inner = _read(argument)
             argument, in_body = inner.text, inner.body
@@ -361,7 +362,7 @@ def _read(code: CodeType) -> _Bytecode:
             functions |= inner.functions
         elif type(argument) is frozenset:
             argument = in_body = sorted(map(repr, argument))
-        elif shared and (each.opcode in dis.haslocal or each.opcode in dis.hasfree) and each.argval in shared:
+        elif shared and each.opcode in _VARIABLES and each.argval in shared:
             in_body = None
         steps.append((each.opname, argument))
         body_steps.append((each.opname, in_body))
