@@ -11,7 +11,7 @@ import pytest
 import oarlock
 from oarlock.cli import run
 from oarlock.library.backup_store import places
-from oarlock.library.member import backup_schedule
+from oarlock.library.member import backup_schedule, backup_source
 from oarlock.monitoring.doctor import diagnose
 from oarlock.monitoring.findings import Severity
 from tests.library import test_scheduled_backups
@@ -133,6 +133,29 @@ async def test_a_backup_that_vanishes_after_its_listing_is_no_failure(fleet, she
     await until(lambda: places._Directory.names is names)
     await shelf.gets(1)
     assert "have a problem" not in caplog.text
+
+
+async def test_members_that_only_join_say_that_they_would_not_restore(
+    fleet, shelf, looks, caplog, monkeypatch
+):
+    backups = shelf(restore=True)
+    await fleet.start("ab", backups=backups)
+    await fleet.until_voters("ab")
+    await shelf.gets(await add(fleet["a"]))
+    await looks(10)
+    assert "has no effect" not in caplog.text
+    await fleet.stop("a")
+    only_join = {"initial_cluster": None, "join": fleet.url("b"), "peer_url": fleet.url("a")}
+    await fleet.start("a", backups=backups, **only_join)
+    await is_reported(fleet["a"], "restore=True has no effect", caplog)
+
+    await lose(fleet, "ab")
+    monkeypatch.setattr(backup_source, "_JOIN_SECONDS", 0.0)
+    starting = asyncio.create_task(fleet.start("a", backups=backups, **only_join))
+    await until(lambda: f"`oarlock replica restore` with {shelf.files()[-1]}" in caplog.text)
+    await fleet.stop("a")
+    with pytest.raises(oarlock.Stopped):
+        await starting
 
 
 async def test_a_healthy_cluster_reports_nothing(fleet, shelf, looks, caplog, monkeypatch):

@@ -20,6 +20,7 @@ from oarlock.cli import run
 from oarlock.client.status_pages import open_page
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS
+from oarlock.ready.member import _check
 from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, have_started, insist
@@ -126,6 +127,12 @@ def test_the_file_schedules_backups_from_which_the_member_comes_back(host: Host)
     host.cli(f"replica renew {STATE}")
     with host.serving(), oarlock.sync.connect(CLIENT, request_timeout=PATIENCE) as cluster:
         assert cluster.dict("stock", int).get("oar") == 5
+
+
+def test_a_file_with_backups_passes_the_check_of_a_reload(host: Host) -> None:
+    host.init()
+    edit(MEMBER, "data_dir =", 'backups = {location = "../saved"}\ndata_dir =')
+    _check(str(MEMBER), {}, read_file(Path(MEMBER), MemberFile))
 
 
 def test_the_doctor_needs_no_quorum_and_warns_until_certificates_are_renewed(host: Host) -> None:

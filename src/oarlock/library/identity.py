@@ -100,6 +100,11 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, max_voters=int(max_voters), bootstrap_expect=expected)
 
     @property
+    def may_found(self) -> bool:
+        """Whether this member can found or restore a cluster, instead of only joining one."""
+        return bool(self.members or self.bootstrap_expect)
+
+    @property
     def known_token(self) -> str:
         """The token of this member's cluster, as far as the arguments tell; otherwise ""."""
         is_known = self.token != DEFAULT_TOKEN or self.members or self.bootstrap_expect

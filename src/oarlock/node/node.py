@@ -560,7 +560,9 @@ class Node:
         plan = rules.start(facts)
         if plan.action is Action.JOIN:
             has_lobby = settings.add_self and self._environment.surveys
-            async with self._lobby().listening() if has_lobby else nullcontext():
+            backups = self._environment.backups  # It names a backup if the cluster does not answer.
+            watching = backups.watching if backups else nullcontext
+            async with self._lobby().listening() if has_lobby else watching():
                 join_response = await self._join()
         elif plan.action is Action.DISCOVER or (
             plan.action is Action.BOOTSTRAP and self._environment.backups

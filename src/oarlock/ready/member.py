@@ -97,7 +97,7 @@ def _backups_of(fields: dict[str, Any], directory: Path) -> Backups:
 
 def _check(name: str, overrides: dict[str, Any], file: MemberFile) -> None:
     """Raise `UsageError` if a file has an invalid setting. A `Replica` opens nothing until it is started."""
-    Replica(StateMachine(), **_arguments_of(file, Credentials.fixed(name, file)) | overrides)
+    Replica(Structures(), **_arguments_of(file, Credentials.fixed(name, file)) | overrides)
 
 
 def load_machine(name: str, more_advice: str = "") -> Callable[[], StateMachine]:

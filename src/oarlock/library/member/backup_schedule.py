@@ -67,6 +67,7 @@ class Found(msgspec.Struct, frozen=True, tag="backup-found"):
     """An out-of-band message with the cluster's newest backup in a member's latest listing."""
 
     name: str
+    may_found: bool = True
 
 
 class BackupSchedule:
@@ -103,7 +104,7 @@ class BackupSchedule:
         self._is_writing = False
         self._write_pause = self._retry_at = 0.0
         """The pause is 0 unless this member has failed to write the backup that is due."""
-        self._problem = self._conflict = self._unshared = self._unpruned = ""
+        self._problem = self._conflict = self._mistake = self._unpruned = ""
         self._failing_since = self._misplaced_since = math.inf
         self._failed_at = self._began = monotonic()
         self._is_stranger = False
@@ -111,6 +112,7 @@ class BackupSchedule:
         self._is_unprotected = False
         """What the log has last said."""
         self._sharing = Sharing(_MEMORY_SECONDS)
+        self._may_found: dict[NodeId, bool] = {}
         self._compared: tuple[str, ...] = ()
         """The listing that `_site_conflict` is about."""
         self._site_conflict = ""
@@ -119,6 +121,7 @@ class BackupSchedule:
     def _hear(self, sender: NodeId, message: Writing | Found) -> None:
         if isinstance(message, Found):
             self._sharing.hear(sender, message.name)
+            self._may_found[sender] = message.may_found
         else:
             self._heard_at = monotonic()
 
@@ -128,7 +131,7 @@ class BackupSchedule:
             newest="" if self._newest is None else self._newest.name,
             overdue=self._unprotected(),
             writing=self._is_writing,
-            problem=self._unshared or self._problem or self._unpruned,
+            problem=self._mistake or self._problem or self._unpruned,
             conflict=self._conflict,
         )
 
@@ -159,7 +162,7 @@ class BackupSchedule:
 
     def _log_change(self) -> None:
         was_unprotected, self._is_unprotected = self._is_unprotected, bool(self._unprotected())
-        has_logged_cause = self._conflict or self._unshared or self._problem
+        has_logged_cause = self._conflict or self._mistake or self._problem
         if self._is_unprotected and not (was_unprotected or has_logged_cause):
             _log.warning("a backup is overdue: it is still being written, or no member can take it")
         elif was_unprotected and not self._is_unprotected:
@@ -258,10 +261,11 @@ class BackupSchedule:
         store, self._catalog = self._store, catalog
         newest = catalog.newest_of(logged_id(self._runtime.raft))
         if newest is not None:
-            send(self._runtime, Found(newest.name), self._runtime.others)
+            send(self._runtime, Found(newest.name, self._origin.may_found), self._runtime.others)
         self._sharing.compare(reports, catalog, monotonic())
         self._is_stranger = newest is None and catalog.newest() is not None and self._was_founded_empty()
-        self._note_misplaced(await self._find_conflict(newest), self._describe_unshared())
+        mistake = self._describe_unshared() or self._describe_lack_of_founders()
+        self._note_misplaced(await self._find_conflict(newest), mistake)
         if newest is None or await self._is_misleading(newest):
             self._adopt(None, None)
         else:
@@ -283,7 +287,7 @@ class BackupSchedule:
         if self._is_stranger and (other := catalog.newest()):
             return f"{store.name} has {other.name}, but this member's cluster began empty, and not from that"
         # A cluster that has just moved is not in doubt for long, and a member that only joins never restores.
-        if newest is None or newest != catalog.newest() or not (origin.members or origin.bootstrap_expect):
+        if newest is None or newest != catalog.newest() or not origin.may_found:
             return catalog.conflict() and f"{store.name} {catalog.conflict()}"
         if self._compared != catalog.names:  # Comparing the sites reads two backups of each history.
             self._site_conflict = await store.call(store.conflict, catalog, Site.of_member(origin))
@@ -300,7 +304,20 @@ class BackupSchedule:
                 )
         return ""
 
-    def _note_misplaced(self, conflict: str, unshared: str) -> None:
+    def _describe_lack_of_founders(self) -> str:
+        runtime = self._runtime
+        if runtime.node_id not in runtime.configuration.ids:  # It has just joined, and lacks the members.
+            return ""
+        others = (self._may_found.get(each, True) for each in runtime.others)
+        if not self._settings.restore or self._origin.may_found or any(others):
+            return ""
+        return (
+            "restore=True has no effect, because all members only have `join`, as after `oarlock replica "
+            "remove`. After the loss of all data, use `oarlock replica restore --initial-cluster`. To accept "
+            "that, turn restore off"
+        )
+
+    def _note_misplaced(self, conflict: str, mistake: str) -> None:
         if conflict and not self._conflict:
             _log.warning(
                 "%s. If a cluster has begun empty by mistake, stop its members, move their data directories "
@@ -308,10 +325,10 @@ class BackupSchedule:
                 "own",
                 conflict,
             )
-        if unshared and not self._unshared:
-            _log.warning("%s", unshared)
-        self._conflict, self._unshared = conflict, unshared
-        self._misplaced_since = min(self._misplaced_since, monotonic()) if conflict or unshared else math.inf
+        if mistake and not self._mistake:
+            _log.warning("%s", mistake)
+        self._conflict, self._mistake = conflict, mistake
+        self._misplaced_since = min(self._misplaced_since, monotonic()) if conflict or mistake else math.inf
 
     async def _is_misleading(self, newest: Listed) -> bool:
         """Whether a restore would take a copy's state for this cluster's. A new backup reveals that."""
@@ -370,7 +387,7 @@ class BackupSchedule:
         if not await store.call(store.add, new, source, label, self._runtime.node_id):
             return
         _log.info("wrote the backup %s", store.path_of(new.name))
-        send(self._runtime, Found(new.name), self._runtime.others)
+        send(self._runtime, Found(new.name, origin.may_found), self._runtime.others)
         self._newest, self._content, self._due_since = new, source.footer.stored, None
         self._covered, self._written_at = new.log_index, began
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, DiskFailure, StorageError
+from oarlock.host.clock import monotonic
 from oarlock.host.timeouts import wait_for
 from oarlock.library.backup_store.catalog import Catalog, Listed
 from oarlock.library.backup_store.places import StoreFailure
@@ -29,6 +31,8 @@ _log = logging.getLogger("oarlock.library")
 _LIST_SECONDS = 2.0
 _FIRST_SECONDS = 0.2
 """How long a start waits for the first listing before it asks its peers."""
+_JOIN_SECONDS = 10.0
+"""How long a member that only joins waits for its cluster before it names the newest backup."""
 _VOLUMES = "If this member's volume is missing, mount it"
 _BY_HAND = "restore a backup of your choice with `oarlock replica restore`"
 
@@ -51,7 +55,16 @@ class StoreSource:
         self.offer, listed = Offer(unknown=f"{store.name} has not responded yet"), asyncio.Event()
 
         async def watch() -> None:
+            advise_at = math.inf if self._origin.may_found else monotonic() + _JOIN_SECONDS
             while True:
+                if self.offer.name and monotonic() >= advise_at:
+                    advise_at = math.inf
+                    _log.warning(
+                        "this member only joins a cluster, so it restores no backup. If all data is lost, "
+                        "run `oarlock replica restore` with %s on each host, and name the hosts in "
+                        "--initial-cluster",
+                        self.offer.path,
+                    )
                 former, self.offer = self.offer, await store.call(self._read_offer)
                 if self.offer == Offer() != former:
                     self._warn_of_empty_start()
@@ -68,7 +81,7 @@ class StoreSource:
             store.close()
 
     def _warn_of_empty_start(self) -> None:
-        if self._settings.restore and (self._origin.members or self._origin.bootstrap_expect):
+        if self._settings.restore and self._origin.may_found:
             _log.warning(
                 "this member has no data, and has found no backup in %s. Unless other members have data, the "
                 "cluster begins empty. If it is not new, stop all members, move their new data directories "
