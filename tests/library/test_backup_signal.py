@@ -166,10 +166,10 @@ async def test_a_healthy_cluster_reports_nothing(fleet, shelf, looks, caplog, mo
     monkeypatch.setattr(backup_schedule, "_NEWS_SECONDS", 0.0)
     for name in ("names", "create", "rename", "remove"):
         monkeypatch.setattr(places._Directory, name, slowly(getattr(places._Directory, name)))
-    fleet.initial, backups = "abc", shelf(keep=1)
+    fleet.initial, backups = "abc", shelf()
     await fleet.start("abc", build="1", backups=backups)
     await until_started(fleet.members.values())
-    for name in "abc":  # A deployment, during which each backup replaces the one before.
+    for name in "abc":  # A deployment, during which backups are written and pruned.
         await shelf.gets(await add(fleet[name]))
         await fleet.stop(name)
         await fleet.start(name, build="2", backups=backups)

@@ -63,6 +63,15 @@ def test_an_upload_that_reads_back_wrong_changes_nothing(store, add, monkeypatch
     assert set(store.catalog().names) == before
 
 
+def test_a_backup_that_another_member_prunes_meanwhile_is_no_failure(store, add, monkeypatch):
+    first, ancestors_of = add(1), store._ancestors_of
+    store._footers.clear()
+    remove = places.place_at(store.name).remove
+    monkeypatch.setattr(store, "_ancestors_of", lambda *arguments: remove(first) or ancestors_of(*arguments))
+    second = add(2)
+    assert store.catalog().names == (second,)
+
+
 def test_the_slower_of_two_writers_withdraws(store, add):
     first, seen = add(1), store.catalog()
     faster = add(3)

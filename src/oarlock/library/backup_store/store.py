@@ -201,7 +201,13 @@ class BackupStore:
     def prune(self, new: Listed, keep: int, before: Catalog) -> None:
         """Delete what a verified backup has made obsolete, including the uploads that began before it."""
         catalog = self.catalog()
-        self._footers, fork = self._ancestors_of(new, catalog)
+        try:
+            self._footers, fork = self._ancestors_of(new, catalog)
+        except StoreFailure:
+            names = self.catalog().names
+            if all(each.name in names for each in catalog.before(new)):
+                raise
+            return  # Another member is pruning, and the next backup deletes what it leaves.
         self._remove(each.name for each in catalog.obsolete(new, keep) if each in self._footers)
         self._remove(_unfinished(before, new.history))
         if fork is not None:
