@@ -11,6 +11,7 @@ from typing import Protocol
 
 from oarlock.errors import (
     Busy,
+    OarlockError,
     OutcomeUnknown,
     RequestTimeout,
     SessionExpired,
@@ -104,18 +105,8 @@ class Attempts:
             except OutcomeUnknown:
                 self.maybe_applied = True
                 await self._pause_after_losses(1, clock)
-            except Stopped as error:
-                if self.maybe_applied and not error.outcome_unknown:
-                    raise Stopped("the replica has stopped", outcome_unknown=True) from None
-                raise
-            except SessionExpired as error:
-                error.outcome_unknown = self.maybe_applied
-                raise
-            except (UsageError, WrongVersion) as error:
-                if self.maybe_applied:  # The retry may have reached a member with other code or credentials.
-                    raise OutcomeUnknown(
-                        f"the response is lost, and the retry has failed: {error}"
-                    ) from error
+            except (Stopped, SessionExpired, UsageError, WrongVersion) as error:
+                self._account_for_earlier_attempts(error)
                 raise
             except Refused:
                 raise
@@ -130,6 +121,16 @@ class Attempts:
                 await clock.sleep(pause)
                 pause = min(2 * pause, _PAUSE_SECONDS_MAX)
         raise timeout_of(self._timeout, self.maybe_applied, in_transit=in_transit, why=self._cause(why))
+
+    def _account_for_earlier_attempts(self, error: OarlockError) -> None:
+        """Correct the outcome of a final error, or raise one with the right outcome."""
+        if isinstance(error, Stopped):
+            if self.maybe_applied and not error.outcome_unknown:
+                raise Stopped("the replica has stopped", outcome_unknown=True) from None
+        elif isinstance(error, SessionExpired):
+            error.outcome_unknown = self.maybe_applied
+        elif self.maybe_applied:  # The retry may have reached a member with other code or credentials.
+            raise OutcomeUnknown(f"the response is lost, and the retry has failed: {error}") from error
 
     async def _retry(self, send: SendOnce, left: float) -> bytes:
         before = retrying.set(True)

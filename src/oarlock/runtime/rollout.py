@@ -207,11 +207,7 @@ class Rollout:
                 await runtime.transfer_leadership(target)
             return
         if isinstance(runtime.halted, IncompatibleCode):
-            able = [each for each, said in self._reports.current.items() if not said.halted]
-            if able := [each for each in sorted(able) if runtime.configuration.is_voter(each)]:
-                lag = runtime.raft.apply_lag
-                await runtime.transfer_leadership(min(able, key=lambda each: lag.get(each, 0)))
-            return
+            return await self._hand_over_to_running_voter()
         if sequencer is not None and sequencer.executor.is_founding:
             return
         version = self._common_version()
@@ -223,6 +219,13 @@ class Rollout:
             runtime.append(command)
             self._logged = runtime.term, command
             _log.info("all running members support state machine version %d: switching to it", version)
+
+    async def _hand_over_to_running_voter(self) -> None:
+        runtime = self._runtime
+        able = [each for each, said in self._reports.current.items() if not said.halted]
+        if able := [each for each in sorted(able) if runtime.configuration.is_voter(each)]:
+            lag = runtime.raft.apply_lag
+            await runtime.transfer_leadership(min(able, key=lambda each: lag.get(each, 0)))
 
     def _is_settled(self) -> bool:
         """Return whether all connected members have announced their versions, and no switch is due."""
