@@ -17,7 +17,7 @@ MEMBER = re.compile(
     ( oarlock\.(cli|client|lab|monitoring|node|ready|rpc|runtime|server|sim|storage|transport)
     | oarlock\.library\.(consistency|member|methods|replica|shared)
     | oarlock\.library\.(named\.client\.(json_values|raw_calls)|remote\.json_calls)
-    | oarlock\.machine\.(backends|dispatcher)
+    | oarlock\.machine\.(adapter|backends|dispatcher)
     # The batteries derive from `incremental`.
     | oarlock\.machine\.snapshots\.(?!incremental$)\w+
     | oarlock\.raft\.(?!membership$|roles$|types$)\w+

@@ -17,7 +17,7 @@ from oarlock.library.methods import Methods
 from oarlock.library.remote.failures import Failure
 from oarlock.machine import MachineAdapter
 from oarlock.machine.built_in.sessions import FAILED, Outcome
-from oarlock.machine.dispatcher import failure_of
+from oarlock.machine.execution.failures import failure_of
 from oarlock.server.processes import HOST, PortReservation
 from tests.library.remote.exception_samples import Archive, error_classes
 from tests.polling import PATIENCE

@@ -7,7 +7,7 @@ clients that compare answers.
 from __future__ import annotations
 
 from oarlock.machine.built_in.sessions import Sessions, _Session
-from oarlock.machine.dispatcher import MachineAdapter
+from oarlock.machine.dispatcher import Dispatcher
 from oarlock.machine.snapshots.reader import StateReader
 from oarlock.node import quarantine, rules
 from oarlock.node.admission import Admission
@@ -316,9 +316,9 @@ MACHINE = (
     Mutation(
         "command_executed_again",
         "6.3: a repeated command is answered but not executed",
-        MachineAdapter._apply_in_session,
+        Dispatcher._apply_in_session,
         "if known is not None:",
-        "if known is not None:\n        self._sessions._sessions[id_].outcomes.pop(serial)\n    if False:",
+        "if known is not None:\n        sessions._sessions[id_].outcomes.pop(serial)\n    if False:",
     ),
     Mutation(
         "outcome_forgotten_too_soon",
@@ -331,9 +331,9 @@ MACHINE = (
     Mutation(
         "sessions_expire_by_the_local_clock",
         "6.3: sessions expire by the clock in the log, equally on all members",
-        MachineAdapter._advance,
-        "self._sessions.advance(command.time)",
-        'self._sessions.advance(int(__import__("asyncio").get_running_loop().time() * 1000))',
+        Dispatcher.advance,
+        "adapter.sessions.advance(command.time)",
+        'adapter.sessions.advance(int(__import__("asyncio").get_running_loop().time() * 1000))',
     ),
     Mutation(
         "use_does_not_keep_alive",

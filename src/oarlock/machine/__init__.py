@@ -4,9 +4,11 @@ Applications subclass `StateMachine` and decorate its methods with `command` and
 implements the lower-level `Machine` interface, whose commands are bytes.
 
 Reading order: `declare` (the application's API), `ports` (the runtime's interface), `commands` (which calls
-may enter the log), `dispatcher` (applies entries), `backends` (hold the state), `clock` (the cluster clock)
-and `parts` (nested state machines). The other packages describe themselves: `encoding`, `evolution` and
-`values`, each of which builds on those before it, and `snapshots`, `built_in` and `executed`.
+may enter the log), `adapter` (holds a state with its sessions), `dispatcher` (applies entries), `execution` (the
+two ways to run a command), `backends` (store the state), `captures` (for snapshots), `clock` (the cluster
+clock) and `parts` (nested state machines).
+The other packages describe themselves: `encoding`, `evolution` and `values`,
+each of which builds on those before it, and `snapshots`, `built_in` and `executed`.
 
 `versions` supports rolling upgrades of a class, and `levels` those of Oarlock. `topics` says which queries a
 command can affect. `context` fixes the context variables with which the application's code runs.
@@ -24,6 +26,7 @@ from typing import TYPE_CHECKING
 from oarlock._exports import export_lazily
 
 if TYPE_CHECKING:
+    from oarlock.machine.adapter import MachineAdapter
     from oarlock.machine.built_in.sessions import (
         OUTSTANDING_MAX,
         Refused,
@@ -33,7 +36,6 @@ if TYPE_CHECKING:
     )
     from oarlock.machine.clock import at, now
     from oarlock.machine.declare import StateMachine, after_restore, check_method, command, query, upgrade
-    from oarlock.machine.dispatcher import MachineAdapter
     from oarlock.machine.parts import Parts, name_of_part
     from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Machine, TakesLong
     from oarlock.machine.topics import topic
@@ -52,7 +54,7 @@ else:
             ".built_in.sessions": "OUTSTANDING_MAX Refused encode_close encode_keep_alive encode_open",
             ".clock": "at now",
             ".declare": "StateMachine after_restore check_method command query upgrade",
-            ".dispatcher": "MachineAdapter",
+            ".adapter": "MachineAdapter",
             ".parts": "Parts name_of_part",
             ".ports": "Capture CaptureFailed Command InThread Machine TakesLong",
             ".topics": "topic",

@@ -13,7 +13,7 @@ def state_at(adapter: Any, index: int) -> bytes | None:
     """Implement `MachineAdapter.state_at`, by wrapping the adapter's `apply` until it reaches the index."""
 
     def encoded() -> bytes:
-        return cast(bytes, adapter._as_machine(adapter.backend.writer.encoded_state))
+        return cast(bytes, adapter._captures.as_machine(adapter.backend.writer.encoded_state))
 
     def apply(commands: Sequence[Command], applied_index: int) -> list[Any]:
         plain, results = type(adapter).apply, []

@@ -9,14 +9,17 @@ switches before its first command.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import TypeVar
 from zlib import crc32
 
 import msgspec
 
 from oarlock.errors import IncompatibleCode, UsageError
+
+T = TypeVar("T")
 
 SWITCH = "machine/switch"
 """The command that switches the version. Its name cannot clash with a method name."""
@@ -155,5 +158,14 @@ def at_version(number: int) -> Iterator[None]:
     before = current_version.set(ClusterVersion(check_version(number, "the version")))
     try:
         yield
+    finally:
+        current_version.reset(before)
+
+
+def with_version(version: ClusterVersion, function: Callable[[], T]) -> T:
+    """Call a function, in which `machine_version` returns a cluster's version."""
+    before = current_version.set(version)
+    try:
+        return function()
     finally:
         current_version.reset(before)

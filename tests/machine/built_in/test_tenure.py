@@ -8,6 +8,7 @@ import oarlock
 from oarlock.machine import Command, MachineAdapter
 from oarlock.machine.backends.bytes import ChunkSource
 from oarlock.machine.built_in.tenure import Build, Tenure, encode_tenure, stamped
+from oarlock.machine.dispatcher import Dispatcher
 from oarlock.machine.values.calls import decode_call
 
 ENABLE = b"\x92\xaeoarlock/enable\x91\x04"
@@ -90,6 +91,6 @@ def test_a_stored_snapshot_has_the_tenure(kind) -> None:
 
 def test_a_replay_without_a_gate_refuses_the_command_of_another_build() -> None:
     adapter = MachineAdapter(Text())
-    adapter.may_execute = lambda index: adapter.extensions.tenure.allows(Build("A"))
+    adapter.apply = Dispatcher(adapter, lambda index: adapter.extensions.tenure.allows(Build("A"))).apply
     with pytest.raises(oarlock.IncompatibleCode, match="only the build 'B' may execute the entry at index 8"):
         apply(adapter, LOG)

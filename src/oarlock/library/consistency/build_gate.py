@@ -114,12 +114,12 @@ class BuildGate:
 
     @property
     def _is_native(self) -> bool:
-        return self.custody.is_native or self.logs_statements
+        return self.custody.is_native or not self.switch_needs_snapshot
 
     @property
-    def logs_statements(self) -> bool:
-        """Whether this member applies statements, and so needs no snapshot for a switch."""
-        return self._adapter.logs_statements and not self.unreadable
+    def switch_needs_snapshot(self) -> bool:
+        """Whether this member's state is that of one build. If not, it applies the entries of all builds."""
+        return self._adapter.execution.switch_needs_snapshot or bool(self.unreadable)
 
     @property
     def upgrade_failure(self) -> str:
@@ -137,14 +137,14 @@ class BuildGate:
     @property
     def due(self) -> int:
         """The index that this member's snapshot has to reach: see `Custody.due`."""
-        if self.logs_statements:
-            return max(self._adapter.converted_at, self.accepted_at)
+        if not self.switch_needs_snapshot:
+            return max(self._adapter.execution.code_needed_until, self.accepted_at)
         return 0 if self._has_only_loaded() else self.custody.due
 
     def _has_only_loaded(self) -> bool:
         """Whether the state is that of an earlier version's snapshot, which a rollback may still need."""
         adapter = self._adapter
-        if self.logs_statements:
+        if not self.switch_needs_snapshot:
             return False
         if not (self.is_unmigrated and adapter.replaced_at) or self.accepted_at or self.is_manual:
             return False
@@ -175,7 +175,7 @@ class BuildGate:
         return count
 
     def _count_admitted(self, entries: Sequence[Entry]) -> int:
-        tenure, takes_commands = self.tenure, self.is_in_force or self.logs_statements
+        tenure, takes_commands = self.tenure, self.is_in_force or not self.switch_needs_snapshot
         for place, entry in enumerate(entries):
             if entry.data.startswith(BEGIN_TENURE_PREFIX, TAG_BYTES) and (new := _successor(tenure, entry)):
                 if self._may_enter(new, entry.index):
@@ -201,7 +201,7 @@ class BuildGate:
         return len(entries)
 
     def _may_enter(self, following: Tenure, index: int) -> bool:
-        if self.logs_statements and not following.accepted_by:
+        if not (self.switch_needs_snapshot or following.accepted_by):
             return True
         build = Build(self.own.name) if index <= self.inherited_at else self.own
         return rules.may_enter(build, self.tenure, following) or index <= self.accepted_at

@@ -31,13 +31,13 @@ from oarlock.library.large_captures import LargeCapture, LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.dispatcher import Dispatcher
 from oarlock.machine.fingerprints import REMEMBERED
 from oarlock.machine.ports import InThread, Steps, TakesLong, UnreadableSnapshot, run_steps
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.cursor import Chunks
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
-from oarlock.machine.versions import SWITCH, NewerVersion
+from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.runtime.pacing import with_rests
 from oarlock.storage.archive import Archive
@@ -93,9 +93,10 @@ class CheckedMachine:
         self.code, self.bodies = survey.code, survey.bodies
         identity = identify_build(build or "", adapter, survey)
         self.gate = BuildGate(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
-        if build is not None:
-            adapter.may_execute = self.gate.may_execute
-        self.executor, self.keeper = adapter.executor, adapter.backend.keeper
+        self._dispatcher = Dispatcher(
+            adapter, (lambda index: True) if build is None else self.gate.may_execute
+        )
+        self.executor = adapter.executor
         if self.executor is not None:
             self.executor.is_fit = self.gate.is_fit_to_lead
         self.files: ChecksumFiles | None = None
@@ -135,16 +136,6 @@ class CheckedMachine:
     def can_restore(self) -> bool:
         return self.adapter.can_restore
 
-    @property
-    def executed_index(self) -> int:
-        """The index of the application's latest command that this process has executed, or 0."""
-        if self.adapter.logs_statements:
-            return self.adapter.converted_at
-        last_run = self.adapter.last_run.copy()  # A worker thread may be applying commands.
-        return max(
-            (last_run[name] for name in last_run if not name.startswith((BUILT_IN, SWITCH))), default=0
-        )
-
     def at(self, index: int, call: Callable[[], None]) -> None:
         """Schedule a callback for when `index` is applied. The callback is dropped if a snapshot skips it."""
         self._stops.setdefault(index, []).append(call)
@@ -165,7 +156,8 @@ class CheckedMachine:
     def is_verified(self) -> bool:
         """Whether the replay has ended, and this member applies commands."""
         has_replayed = self.applied_index >= self.replay.last and not self._is_verifying
-        executes = self.gate.logs_statements or (self.gate.is_in_force and not self.gate.is_unmigrated)
+        gate = self.gate
+        executes = not gate.switch_needs_snapshot or (gate.is_in_force and not gate.is_unmigrated)
         return has_replayed and self.halted() is None and executes
 
     def _last_recorded(self) -> int:
@@ -194,9 +186,9 @@ class CheckedMachine:
 
     def _warn_of_edits(self, other: Code, how: str) -> None:
         edited = self.code.edited(other)
-        if not (edited and self.warns_of_edits) or self.adapter.logs_statements:
+        if not (edited and self.warns_of_edits and self.adapter.execution.replay_runs_code):
             return
-        if self.executor is not None and not self.adapter.extensions.level:
+        if self.adapter.execution.awaits_schema:
             self._warn_later = partial(self._warn_of_edits, other, how)
             return
         self.warns_of_edits = False
@@ -243,7 +235,7 @@ class CheckedMachine:
         first = self.adapter.applied_index + 1
         if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.may_take_long:
             return run_steps(self._steps(commands, applied_index))
-        results = self.adapter.apply(commands, applied_index)
+        results = self._dispatcher.apply(commands, applied_index)
         self._check(first, applied_index)
         return results
 
@@ -259,7 +251,7 @@ class CheckedMachine:
             count = bisect_right(commands, index, key=lambda command: command.index)
             first = self.applied_index + 1
             try:
-                results += self.adapter.apply(commands[:count], index)
+                results += self._dispatcher.apply(commands[:count], index)
             except TakesLong as long:
                 results += yield long
                 self._stops = {each: calls for each, calls in self._stops.items() if each >= index}

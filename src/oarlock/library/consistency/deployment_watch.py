@@ -88,7 +88,9 @@ class DeploymentWatch:
             self._codes, self.extra_repairs = {**self._codes, **codes}, 0
         if self._began_at is None and (has_changed or self._peers.is_mixed):
             self._began_at = adapter.applied_index
-        if self._began_at is not None and (adapter.added or self._machine.executed_index > self._began_at):
+        if self._began_at is not None and (
+            adapter.added or adapter.execution.code_needed_until > self._began_at
+        ):
             self._may_differ = True
         if adapter.replaced_at != self._loaded_at:
             self._since = self._loaded_at = adapter.replaced_at

@@ -31,7 +31,7 @@ def _unrepeatable_index(raft: Raft, machine: CheckedMachine) -> Index:
     # A newer snapshot would omit more than the present one. With the whole log, it would fail instead.
     if machine.omissions and raft.log.base_index:
         return 0
-    return max(adapter.replaced_at, machine.executed_index)
+    return max(adapter.replaced_at, adapter.execution.code_needed_until)
 
 
 def _could_send_log(raft: Raft) -> bool:

@@ -315,7 +315,7 @@ class PeerCode:
             for member in self._runtime.others
             if member in self._schemas and self._is_running(member)
         }
-        if self._machine.logs_statements and obstacle is not rules.Obstacle.SNAPSHOT:
+        if not self._machine.execution.replay_runs_code and obstacle is not rules.Obstacle.SNAPSHOT:
             return [*running]  # Their states do not depend on their code.
         own = rules.MemberCode(self._machine.schema, self._code.whole)
         return rules.state_sources(self._runtime.configuration, obstacle, own, running)

@@ -101,7 +101,7 @@ class ReplayCheck:
 
     def check_meaning(self, commands: Sequence[Command]) -> None:
         """Refuse the calls of the previous code that this code would decode differently."""
-        for command in commands if self._reshaped and not self._adapter.logs_statements else ():
+        for command in commands if self._reshaped and self._adapter.execution.replay_runs_code else ():
             try:
                 call = decode_call(command.data)
                 ours, theirs, shape = self._reshaped[call.name]
@@ -172,7 +172,8 @@ class ReplayCheck:
     @property
     def needs_no_code(self) -> bool:
         """Whether only logged statements have changed the state since it was last known to be right."""
-        return self._adapter.logs_statements and self._adapter.converted_at <= self.equal_at
+        execution = self._adapter.execution
+        return not execution.replay_runs_code and execution.code_needed_until <= self.equal_at
 
     @property
     def is_certain(self) -> bool:

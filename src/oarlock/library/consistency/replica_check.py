@@ -478,7 +478,7 @@ class ReplicaCheck:
 
     def _publish(self, index: int, sums: StateSums) -> None:
         machine = self._machine
-        if machine.logs_statements:
+        if not machine.execution.replay_runs_code:
             self._end_rollout()
         since = max(machine.replaced_at, 1) if machine.added or self._checked.new_logic else 0
         ran = any(name in machine.last_run for name in self._checked.new_logic)
@@ -643,6 +643,6 @@ class ReplicaCheck:
             "the replicas of %s differ: %s. %s%s",
             self._machine.commands.label,
             found.text + (where and f", in {where}"),
-            _SAME_SQLITE if self._machine.logs_statements else _DETERMINISM,
+            _DETERMINISM if self._machine.execution.replay_runs_code else _SAME_SQLITE,
             self._peers.describe_pythons(),
         )

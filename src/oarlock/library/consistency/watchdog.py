@@ -9,7 +9,7 @@ import logging
 
 from oarlock.host.concurrency.threads import stack_of, start_thread, unpatched
 from oarlock.machine import Command, MachineAdapter
-from oarlock.machine.dispatcher import skip_advice
+from oarlock.machine.execution.failures import skip_advice
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import SWITCH
 
@@ -50,7 +50,7 @@ class Watchdog:
             _log.warning(
                 "an upgrade has run for %g s, and this member's calls wait for it\n%s", seconds, stack
             )
-        elif self._machine.logs_statements:
+        elif not self._machine.execution.replay_runs_code:
             _log.warning(
                 "the entry at index %d has blocked this member for %g s\n%s", command.index, seconds, stack
             )

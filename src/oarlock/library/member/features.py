@@ -122,7 +122,7 @@ class Features:
 
     def _is_new_database(self) -> bool:
         """Whether the schema has yet to be logged. An epoch, a version or a lower level would prevent it."""
-        return self._machine.executor is not None and self._machine.executor.is_founding
+        return self._machine.execution.awaits_schema
 
     async def until_founded(self, timeout: float) -> None:
         """Wait until a new database has its first level. Raises `RequestTimeout` or `Stopped`."""

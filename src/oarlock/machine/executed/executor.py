@@ -33,7 +33,7 @@ from oarlock.machine.values.calls import Call, MethodSignature, decode_call
 from oarlock.machine.versions import SWITCH, current_version
 
 if TYPE_CHECKING:
-    from oarlock.machine.dispatcher import MachineAdapter
+    from oarlock.machine.adapter import MachineAdapter
 
 T = TypeVar("T")
 

@@ -303,7 +303,7 @@ class Deployment:
         is_dispensable = await self._until_dispensable(_STOP_SECONDS)
         if self._has_stopped():
             return
-        if not (is_dispensable or self._gate.logs_statements):
+        if not is_dispensable and self._gate.switch_needs_snapshot:
             _log.warning(
                 "stopping, although no other member is known to have the state: %s may have to run once more",
                 describe(self._gate.own.name),

@@ -35,7 +35,7 @@ class Rehearsal:
         runtime, adapter = self._runtime, self._adapter
         if not adapter.upgrades_up_to(adapter.code_version):
             return True
-        if not adapter.logs_statements:
+        if rewinds := adapter.execution.rehearsal_needs_snapshot:
             if self._gate.may_snapshot and (self._gate.is_manual or not self._can_rewind()):
                 await runtime.write_snapshot()
             if self._roster.is_capturing or not self._can_rewind():
@@ -45,9 +45,7 @@ class Rehearsal:
         _log.info("rehearsing the upgrade from version %d to %d", adapter.version, adapter.code_version)
         unpause, self._gate.is_rehearsing = runtime.pause_applying(), True
         self._roster.update()
-        task = asyncio.ensure_future(
-            self._upgrade_and_roll_back() if adapter.logs_statements else self._upgrade_and_rewind()
-        )
+        task = asyncio.ensure_future(self._upgrade_and_rewind() if rewinds else self._upgrade_and_roll_back())
         try:
             await asyncio.wait([task])
         except asyncio.CancelledError:

@@ -100,7 +100,7 @@ class Switch:
         await self._submit(encode_tenure(tenure))
 
     async def _can_hand_over(self) -> bool:
-        if self._gate.logs_statements:
+        if not self._gate.switch_needs_snapshot:
             return True
         if self._roster.is_capturing:
             return False  # The snapshot for the switch, and so all commands, would wait for that capture.
@@ -109,7 +109,7 @@ class Switch:
 
     async def _try_doubtful_snapshot(self) -> None:
         """Raise `StorageError` if snapshots fail, because a switch would then only stop the commands."""
-        is_writer = self._gate.is_in_force and self._gate.has_own_state and not self._gate.logs_statements
+        is_writer = self._gate.is_in_force and self._gate.has_own_state and self._gate.switch_needs_snapshot
         if is_writer and (self._machine.snapshot_problem or self._machine.omissions):
             await self._runtime.write_snapshot()
 
@@ -133,7 +133,7 @@ class Switch:
                 problem = gate.upgrade_failure
             else:
                 try:
-                    if gate.logs_statements or not gate.is_in_force or await self._rehearsal.run():
+                    if not (gate.switch_needs_snapshot and gate.is_in_force) or await self._rehearsal.run():
                         return
                 except IncompatibleCode as error:
                     problem = str(error)

@@ -1,0 +1,416 @@
+"""`MachineAdapter`: holds a state, with its sessions, version and locks, and is the `Machine` for it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, TypeVar, cast
+
+import msgspec
+
+from oarlock.caching import cached_property
+from oarlock.errors import Busy, with_code
+from oarlock.machine._compat import state_at
+from oarlock.machine.backends.base import Backend, Upgrades
+from oarlock.machine.backends.bytes import BytesBackend
+from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
+from oarlock.machine.built_in.sessions import Sessions
+from oarlock.machine.built_in.tenure import Tenure
+from oarlock.machine.byte_commands import is_machine
+from oarlock.machine.captures import Captures
+from oarlock.machine.clock import QueryClock, query_clock
+from oarlock.machine.commands import BoundCommand, CommandTable
+from oarlock.machine.context import FixedContext
+from oarlock.machine.declare import StateMachine
+from oarlock.machine.direct_calls import (
+    Transactional,
+    allow_direct_calls,
+    check_no_database_inside,
+    refuse_direct_calls,
+)
+from oarlock.machine.dispatcher import Dispatcher
+from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.evolution.nodes import ClassSchema
+from oarlock.machine.executed.applying import OnLeader
+from oarlock.machine.executed.causes import Causes
+from oarlock.machine.executed.executor import Executor
+from oarlock.machine.execution.databases_of_0_7 import DatabaseOnEveryMember
+from oarlock.machine.execution.on_every_member import OnEveryMember
+from oarlock.machine.execution.ports import Execution
+from oarlock.machine.fingerprints import Fingerprints
+from oarlock.machine.levels import Since
+from oarlock.machine.parts import parts_by_path
+from oarlock.machine.ports import Capture, Command, InThread, Machine
+from oarlock.machine.recent_commands import CommandRecord, RecentCommands
+from oarlock.machine.snapshots.census import Stepwise
+from oarlock.machine.snapshots.format import DecodedSnapshot
+from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
+from oarlock.machine.values.calls import Call
+from oarlock.machine.values.loans import Loans
+from oarlock.machine.values.usual_calls import UsualCalls
+from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, with_version
+
+T = TypeVar("T")
+
+
+class MachineAdapter:
+    """Executes the commands in the log on a `StateMachine` or a low-level `Machine`.
+
+    The adapter stores nothing on disk: after a restart, `applied_index` is 0, and the state is rebuilt from a
+    snapshot and the log.
+
+    A command in a client session (`oarlock.machine.built_in.sessions`) is executed at most once. Every member
+    caches the outcome (the encoded result, or the exception's message) and returns it for retries.
+
+    If the `request` of a command is its decoded `Call`, the command is not decoded again, and its result is
+    returned encoded, ready to be sent to a client.
+
+    If the application's code cannot execute an entry, `apply` raises `IncompatibleCode` instead of skipping
+    the entry. After `IncompatibleCode`, the state is undefined until a snapshot is installed.
+
+    Attributes:
+        applied_index: The index of the last entry that the state includes.
+        backend: Holds the state.
+        machine: The `StateMachine` whose methods the log entries name.
+        commands: The commands of `machine` and of its nested state machines.
+        extensions: The built-in locks and the TTLs of keys.
+        on_change: A callback that receives the name and arguments of each executed command. When a snapshot
+            is installed or the version is switched, the callback receives "" as the name.
+        on_failure: A callback that receives the name, the index and the exception of each failed method,
+            unless its changes were undone.
+        on_tenure: A callback that receives the previous tenure and the index, whenever a tenure begins.
+        recent: The latest commands and their results, while this member has listeners.
+        context: The context variables of commands and snapshots.
+        running: The command that is being applied.
+        parts: The state machines that are attributes of `machine`.
+        inside: Whether a method of the state machine is running. Only the state machine's own methods may
+            call commands directly.
+        last_run: The log index at which each command last ran.
+        replaced_at: The index of the latest snapshot that replaced the state, or 0.
+        added: The names of the parts and fields that this snapshot lacked, until all members agree on them.
+        changed_at: The index of the latest change, by a command or by a snapshot.
+        cluster_version: Holds `version`, and is what `oarlock.machine_version` reads.
+        fingerprints: The checksums of the results of recent commands.
+        executor: Runs the calls of a database on the leader; None for other states.
+        loans: The mutable values that batteries have handed to the running command.
+
+    Raises:
+        UsageError: `machine` is not a state machine, or its parameters or state cannot be serialized.
+    """
+
+    applied_index = 0
+
+    def __init__(self, machine: StateMachine | Machine | Backend) -> None:
+        self.backend = backend = _backend_of(machine)
+        self.machine = backend.declarations
+        parts = parts_by_path(self.machine)
+        self.parts: Sequence[Any] = list(parts.values())
+        check_no_database_inside([self.machine, *self.parts])
+        self.inside = False
+        self.last_run: dict[str, int] = {}
+        self.replaced_at = self.changed_at = 0
+        self.added: frozenset[str] = frozenset()
+        self.commands = CommandTable(
+            self.machine, parts, type(backend.machine).__name__, backend.lowest_level
+        )
+        self.extensions = self.commands.extensions
+        self.extensions.on_epoch = self._end_sessions
+        self.on_change: Callable[[str, Sequence[Any]], None] | None = None
+        self.on_failure: Callable[[str, int, BaseException], None] | None = None
+        self.on_tenure: Callable[[Tenure, int], None] = lambda before, index: None
+        self.recent: RecentCommands | None = None
+        self.context = FixedContext(type(backend.machine))
+        self.running: Command | None = None
+        self._declared = self.commands.declared
+        self._usual_calls = _usual_calls_of(self.commands, backend)
+        self.cluster_version = ClusterVersion()
+        self.loans = Loans(lambda: self.extensions.level >= Since.LOANS)
+        self._sessions = Sessions()
+        self.fingerprints = Fingerprints()
+        self.causes = Causes()
+        self._captures = Captures(self)
+        # A member has a dispatcher of its own, which asks its gate. Tools run the commands of any build.
+        self._dispatcher = Dispatcher(self, may_execute=lambda index: True)
+        self.executor: Executor | None = None
+        self._earlier: Execution
+        self._latest: Execution
+        if (log := backend.statement_log) is None:
+            self._earlier = self._latest = OnEveryMember(self, self._usual_calls)
+        else:
+            self.executor, built_ins = Executor(self, log), OnEveryMember(self, self._usual_calls)
+            self._latest = on_leader = OnLeader(self, log, self.executor, built_ins)
+            self._earlier = DatabaseOnEveryMember(self, self._usual_calls, on_leader)
+
+    @property
+    def execution(self) -> Execution:
+        """How the application's commands are run, as of `applied_index`."""
+        return self._latest if self.extensions.level >= Since.STATEMENTS else self._earlier
+
+    @property
+    def logs_statements(self) -> bool:
+        """Whether only the leader runs commands, as of `applied_index`."""
+        return isinstance(self.execution, OnLeader)
+
+    @property
+    def sessions(self) -> Sessions:
+        return self._sessions
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether no command of a program has run yet. After a snapshot has been loaded, one may have."""
+        return not self.replaced_at and self.last_run.keys() <= {ENABLE, SWITCH}
+
+    @property
+    def version(self) -> int:
+        """The state machine version that the cluster uses as of `applied_index`."""
+        return self.cluster_version.number
+
+    @property
+    def code_version(self) -> int:
+        """The version that the state machine's class declares."""
+        return self._declared.version
+
+    def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        return self._dispatcher.apply(commands, applied_index)
+
+    def ask(self, query: Callable[[], T]) -> T:
+        """Run a query in its caller's context, where `machine_version` returns the cluster's version."""
+        # compat-level: 2, at which commands have no fixed decimal context either
+        if self.extensions.level < Since.FIXED_CONTEXT:
+            return with_version(self.cluster_version, query)
+        return cast("T", self.context.ask(with_version, self.cluster_version, query))
+
+    @property
+    def time(self) -> float:
+        """The cluster time of the last applied command, in seconds."""
+        return self._sessions.now / 1000
+
+    @property
+    def session_count(self) -> int:
+        return len(self._sessions)
+
+    def has_session(self, id_: int) -> bool:
+        return id_ in self._sessions
+
+    def is_session_aging(self, id_: int) -> bool:
+        return self._sessions.is_aging(id_)
+
+    def has_outcome(self, session: int, serial: int) -> bool:
+        """Whether a session's command has been applied, and its outcome is still cached."""
+        return self._sessions.outcome(session, serial) is not None
+
+    def cached_result(self, call: Call) -> bytes | None:
+        """Return or raise what a logged retry of a command would; None if no outcome is cached for it."""
+        return self._dispatcher.cached_result(call)
+
+    def read(self, query: Callable[[], T], clock: QueryClock) -> T:
+        """Run a query, treating all deadlines up to the time of `clock` as expired."""
+        if self.cluster_version.number > self._declared.version:
+            raise with_code(
+                Busy("this member stands by: a later build has migrated the state"), "other_build"
+            )
+        before = query_clock.set(clock)
+        try:
+            return self.ask(lambda: self.backend.read(query))
+        finally:
+            query_clock.reset(before)
+
+    def without_local(self, sums: StateSums) -> StateSums:
+        """Remove the checksums of the attributes that queries have changed on this member."""
+        kept = self.backend.without_local(sums)
+        # A class without snapshots may have caches that it has not declared, and a member that differs could
+        # not be repaired. The mark keeps these checksums from halting a member whose results are right.
+        return kept | {LIVE: 1} if self.backend.is_derived and not self.snapshots_enabled else kept
+
+    def record_commands(self) -> RecentCommands:
+        """Keep the successful commands in `recent`, until that is set to None."""
+        if self.recent is None:
+            ran = (index for name, index in self.last_run.items() if not name.startswith(BUILT_IN))
+            self.recent = RecentCommands(self.extensions.epoch.number + max([self.replaced_at, *ran]))
+        return self.recent
+
+    def close(self) -> None:
+        self.backend.close()
+
+    def guard(self) -> None:
+        """Reject direct calls to the state machine's commands, which would bypass the log.
+
+        A member calls this when it starts, so the caller's context becomes that of the commands.
+        """
+        self.context.adopt_current()
+        refuse_direct_calls(self)
+
+    def unguard(self) -> None:
+        """Allow direct calls to the state machine's commands again."""
+        allow_direct_calls(self)
+
+    # ---- Snapshots
+
+    @property
+    def can_snapshot(self) -> bool:
+        return self.backend.can_snapshot
+
+    @property
+    def can_restore(self) -> bool:
+        return self.backend.can_restore
+
+    @property
+    def snapshots_enabled(self) -> bool:
+        """Whether all members could read a snapshot. Earlier releases derive fewer snapshots, or none."""
+        return self.can_snapshot and self.extensions.level >= self.backend.snapshot_level
+
+    def state(self) -> Any:
+        """Return the result of a `StateMachine`'s `snapshot`."""
+        return self._captures.as_machine(cast(ObjectBackend, self.backend).methods.snapshot)
+
+    @cached_property
+    def schema(self) -> ClassSchema:
+        state, names = self.backend.describe()
+        return msgspec.structs.replace(self.commands.describe(), state=state, names=names)
+
+    @cached_property
+    def schema_checksum(self) -> int:
+        return checksum(self.schema)
+
+    @property
+    def has_sums(self) -> bool:
+        """Whether checksums of the state can be computed as a snapshot would restore it."""
+        return self.backend.has_sums
+
+    @property
+    def has_skipped_validators(self) -> bool:
+        """Whether a snapshot or a log entry had a value that its validators now reject."""
+        backend, commands = self.backend, self.commands.by_name.values()
+        in_state = (
+            isinstance(backend, ObjectBackend)
+            and self.can_snapshot
+            and backend.methods.has_skipped_validators
+        )
+        return in_state or any(each.spec.has_skipped_validators for each in commands)
+
+    @property
+    def state_keys(self) -> list[str]:
+        """The names under which the state's checksums are reported: see `StateSums`."""
+        backend = self.backend
+        return backend.methods.all_keys() if isinstance(backend, ObjectBackend) and self.can_snapshot else []
+
+    def capture(self, *, whole: bool = False) -> Capture:
+        """Capture the current state: see `StateWriter.capture`. Raises `CaptureFailed`."""
+        return self._captures.snapshot(whole=whole)
+
+    def capture_state(self) -> Checkable | None:
+        """Capture the state for checksumming, or return None if unsupported. Raises `CaptureFailed`."""
+        return self._captures.state()
+
+    def capture_steps(self, *, whole: bool = False) -> Stepwise[Capture]:
+        """Like `capture`, for a large `StateMachine`. No entry may be applied until the steps are done."""
+        return self._captures.snapshot_steps(whole=whole)
+
+    def capture_state_steps(self) -> Stepwise[Checkable | None]:
+        """Like `capture_state`, in the way of `capture_steps`."""
+        return self._captures.state_steps()
+
+    def state_at(self, index: int) -> bytes | None:
+        """Return the encoded state as of a log index, without the client sessions. Raises `CaptureFailed`.
+
+        If the index has not been applied yet, return None, and save the state at that index for a later call.
+        Also return None for a past index whose state was not saved.
+        """
+        return state_at(self, index)
+
+    def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
+        """Decode a snapshot. Raises `StorageError` if the snapshot does not match the machine's class."""
+        return self.context.run(self.backend.prepare, chunks)
+
+    def install(self, prepared: DecodedSnapshot, applied_index: int) -> None:
+        """Replace the state. Raises `StorageError`, which is fatal, if `restore` fails."""
+        self.cluster_version.number = prepared.version
+        self._captures.as_machine(
+            lambda: self.backend.install(prepared, applied_index, used=bool(self.applied_index))
+        )
+        self._replace(prepared, applied_index)
+
+    def _replace(self, prepared: DecodedSnapshot, applied_index: int) -> None:
+        self._sessions, self.added = prepared.sessions, prepared.added
+        self.context.reset(prepared.decimal)
+        self.fingerprints.restart(applied_index)
+        self.applied_index = self.replaced_at = self.changed_at = applied_index
+        self.extensions.install(prepared.extensions)
+        self._restart_recording("this member has loaded a snapshot")
+        if self.on_change is not None:
+            self.on_change("", ())
+
+    def _restart_recording(self, why: str) -> None:
+        if self.recent is not None:
+            self.recent.restart(self.extensions.epoch.number + self.replaced_at, why)
+
+    def reset(self) -> None:
+        """Reset to the initial state, for a member that restarts with an empty log."""
+        self.cluster_version.number = 1
+        self._captures.as_machine(self.backend.reset)
+        self._replace(DecodedSnapshot(Sessions(), None), 0)
+        self.last_run.clear()
+
+    # ---- Commands and upgrades
+
+    def bind(self, call: Call) -> tuple[BoundCommand, list[Any]]:
+        """Return the method of a call, and its arguments. Their validators can raise anything."""
+        target = self.commands.by_name.get(call.name) or self.commands.find(call.name)
+        arguments = target.spec.logged_arguments(call, self.extensions.level)
+        if call.defaults is not None and call.shape != target.spec.shape:
+            self.commands.check_fields(call, target.spec, self.cluster_version.number)
+        return target, arguments
+
+    def bind_encoded(self, call: Call, data: bytes) -> tuple[BoundCommand, Sequence[Any]]:
+        """Like `bind`, but decode the arguments of a usual call in one step."""
+        calls, level = self._usual_calls, self.extensions.level
+        usual = calls.decode_stamped(call.tenure, data, level) if call.tenure else calls.decode(data, level)
+        return self.bind(call) if usual is None else usual
+
+    def record_of(self, index: int, call: bytes, result: bytes) -> CommandRecord:
+        index, level = self.extensions.epoch.number + index, self.extensions.level
+        return CommandRecord(index, call, result, self._sessions.now, self.version, level)
+
+    async def rehearse_upgrades(self, in_thread: InThread) -> None:
+        """Run the pending upgrades without an entry: see `Execution.rehearse`."""
+        await self.execution.rehearse(in_thread)
+
+    def check_version(self, wanted: int, index: int) -> None:
+        """Raise `NewerVersion` if this code is too old for the switch at an index."""
+        if wanted > self.code_version:
+            raise NewerVersion(
+                f"the cluster has switched to version {wanted} of {self.commands.label} at index {index}, "
+                f"but this code has version {self.code_version}. Downgrades are not possible: run the newer "
+                "code"
+            )
+
+    def upgrades_up_to(self, version: int) -> Upgrades:
+        """Return the `upgrade` methods that a switch to a version would run."""
+        due = [each for each in self.commands.upgrades if self.version < each[0] <= version]
+        return sorted(due, key=lambda each: each[0])
+
+    def _end_sessions(self) -> None:
+        """End the sessions of an earlier epoch, whose cached outcomes are incomplete."""
+        self._sessions.close_all()
+        self.replaced_at = self.changed_at
+        self._restart_recording("the cluster was restored or recovered")
+
+
+def _backend_of(machine: Any) -> Backend:
+    if isinstance(machine, Backend):
+        return machine
+    if isinstance(machine, Transactional):
+        return cast(Backend, machine.__oarlock_backend__())
+    return BytesBackend(machine) if is_machine(machine) else ObjectBackend(machine)
+
+
+def _usual_calls_of(commands: CommandTable, backend: Backend) -> UsualCalls[BoundCommand]:
+    """Return the calls that can be decoded in one step, and need nothing but a call of their method."""
+    calls: UsualCalls[BoundCommand] = UsualCalls()
+    if commands.declared.retired or commands.declared.skip or backend.stage:
+        return calls
+    for name, target in commands.by_name.items():
+        if not (target.spec.converts_result or name == ENABLE):
+            for form in target.spec.usual_forms():
+                calls.add(name, form, target)
+    return calls

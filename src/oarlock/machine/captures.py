@@ -1,0 +1,83 @@
+"""`Captures`: captures the state of an adapter for snapshots and checksums, in the application's context."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from typing import TYPE_CHECKING, TypeVar, cast
+
+from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.built_in.extensions import NotEnabled
+from oarlock.machine.levels import RELEASES
+from oarlock.machine.ports import Capture, CaptureFailed
+from oarlock.machine.snapshots.census import Stepwise
+from oarlock.machine.snapshots.state_sums import Checkable
+from oarlock.machine.versions import with_version
+
+if TYPE_CHECKING:
+    from oarlock.machine.adapter import MachineAdapter
+
+T = TypeVar("T")
+
+
+class Captures:
+    """Adds the sessions, the version and the built-in state to what a backend captures.
+
+    The methods raise `CaptureFailed`. While the steps of a capture run, no entry may be applied.
+    """
+
+    def __init__(self, adapter: MachineAdapter) -> None:
+        self._adapter = adapter
+
+    def snapshot(self, *, whole: bool = False) -> Capture:
+        adapter = self._adapter
+        self._check_snapshots_enabled()
+        decimal = adapter.context.changed_decimal()
+        return self.as_machine(
+            lambda: adapter.backend.capture(
+                adapter.sessions, adapter.version, adapter.extensions, whole, decimal
+            )
+        )
+
+    def snapshot_steps(self, *, whole: bool = False) -> Stepwise[Capture]:
+        adapter = self._adapter
+        self._check_snapshots_enabled()
+        backend, decimal = cast(ObjectBackend, adapter.backend), adapter.context.changed_decimal()
+        return self._steps(
+            backend.capture_steps(adapter.sessions, adapter.version, adapter.extensions, whole, decimal)
+        )
+
+    def state(self) -> Checkable | None:
+        return self.as_machine(lambda: self._adapter.backend.capture_state(self._adapter.extensions.level))
+
+    def state_steps(self) -> Stepwise[Checkable | None]:
+        backend = cast(ObjectBackend, self._adapter.backend)
+        return self._steps(backend.capture_state_steps(self._adapter.extensions.level))
+
+    def _check_snapshots_enabled(self) -> None:
+        adapter = self._adapter
+        if adapter.can_snapshot and not adapter.snapshots_enabled:
+            level = adapter.backend.snapshot_level
+            raise CaptureFailed(
+                f"Oarlock {RELEASES[level - 1]} cannot read a snapshot of {adapter.commands.label}, which "
+                "has no `restore`: once all members run this release, call `upgrade()` or run "
+                "`oarlock replica upgrade`"
+            ) from NotEnabled("derived snapshots", level)
+
+    def _steps(self, steps: Stepwise[T]) -> Stepwise[T]:
+        with closing(steps):
+            while True:
+                try:
+                    self.as_machine(steps.__next__)
+                except StopIteration as done:
+                    return cast("T", done.value)
+                yield
+
+    def as_machine(self, method: Callable[[], T]) -> T:
+        """Run the state machine's `snapshot` or `restore` method, with direct calls to commands allowed."""
+        adapter = self._adapter
+        inside, adapter.inside = adapter.inside, True
+        try:
+            return cast("T", adapter.context.run(with_version, adapter.cluster_version, method))
+        finally:
+            adapter.inside = inside
