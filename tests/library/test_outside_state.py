@@ -13,6 +13,7 @@ import pytest
 
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.machine import CaptureFailed
+from oarlock.machine.captures import Captures
 from oarlock.machine.snapshots import reach
 from oarlock.machine.snapshots.contents import is_installed, items_of
 from tests.machine.snapshots.test_caches import call, member
@@ -40,13 +41,18 @@ class Hall(oarlock.StateMachine{options}):
 """
 
 
+def watch(adapter: Any) -> None:
+    """Let an adapter capture its state as a member does."""
+    adapter.capture = Captures(adapter, veto=OutsideState(adapter).check).snapshot
+
+
 def run(patch: pytest.MonkeyPatch, definitions: str, body: str, item: str = "Seat", options: str = "") -> Any:
     """Run a command twice in a new program, and return its member."""
     patch.setitem(sys.modules, "hall", module := ModuleType("hall"))
     body = textwrap.indent(body, " " * 8)
     source = PROGRAM.format(definitions=definitions, body=body, item=item, options=options)
     exec(compile(source, "hall.py", "exec", dont_inherit=True), vars(module))
-    OutsideState(adapter := member(module.Hall()))
+    watch(adapter := member(module.Hall()))
     assert [call(adapter, "run"), call(adapter, "run")] == [None, None]
     return adapter
 
@@ -224,7 +230,7 @@ def test_the_code_of_an_attribute_still_counts_once_that_is_large(monkeypatch: p
     seats = adapter.machine.seats
     seats.append(sys.modules["hall"].T(1))
     sys.modules["hall"].T.__call__ = sys.modules["hall"].T.take
-    OutsideState(adapter)
+    watch(adapter)
     call(adapter, "run")
     seats[0]()
     with pytest.raises(CaptureFailed, match="commands use LOG,"):

@@ -18,6 +18,7 @@ from oarlock.errors import CorruptSnapshot, StorageError
 from oarlock.host.clock import monotonic
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, MachineAdapter
+from oarlock.machine.captures import Captures
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.raft.types import Snapshot
 from oarlock.runtime.pacing import throttled
@@ -39,7 +40,9 @@ READER_SECONDS = 5.0
 _POLL_SECONDS = 0.05
 
 
-async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path, large: LargeCaptures | None) -> int:
+async def back_up(
+    runtime: Runtime, machine: MachineAdapter, captures: Captures, path: Path, large: LargeCaptures | None
+) -> int:
     """Write the current state to a backup, and return its index. Raises `StorageError`.
 
     Args:
@@ -54,10 +57,13 @@ async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path, large: 
     def begin() -> Stepwise[Capture]:
         nonlocal snapshot
         snapshot = runtime.describe_applied()
-        return machine.capture_steps()
+        return captures.snapshot_steps()
 
     try:
-        capture = await large.snapshot(begin) if large is not None and large.is_needed else machine.capture()
+        if large is not None and large.is_needed:
+            capture = await large.snapshot(begin)
+        else:
+            capture = captures.snapshot()
         with closing(capture):
             build = machine.extensions.tenure.build
             await asyncio.to_thread(write_backup, path, snapshot, _paced(capture.chunks()), build)

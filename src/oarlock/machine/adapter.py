@@ -128,8 +128,8 @@ class MachineAdapter:
         self._sessions = Sessions()
         self.fingerprints = Fingerprints()
         self.causes = Causes()
-        self._captures = Captures(self)
-        # A member has a dispatcher of its own, which asks its gate. Tools run the commands of any build.
+        # These two serve tools, which run any build. A member has its own, with its guards.
+        self._captures = Captures(self, veto=lambda: str)
         self._dispatcher = Dispatcher(self, may_execute=lambda index: True)
         self.executor: Executor | None = None
         self._earlier: Execution

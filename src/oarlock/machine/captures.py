@@ -10,7 +10,7 @@ from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.levels import RELEASES
 from oarlock.machine.ports import Capture, CaptureFailed
-from oarlock.machine.snapshots.census import Stepwise
+from oarlock.machine.snapshots.census import Stepwise, finish
 from oarlock.machine.snapshots.state_sums import Checkable
 from oarlock.machine.versions import with_version
 
@@ -24,28 +24,34 @@ class Captures:
     """Adds the sessions, the version and the built-in state to what a backend captures.
 
     The methods raise `CaptureFailed`. While the steps of a capture run, no entry may be applied.
+
+    Args:
+        veto: Called before a snapshot of objects. The capture calls its result, which says why no snapshot
+            may be written, or returns "".
     """
 
-    def __init__(self, adapter: MachineAdapter) -> None:
-        self._adapter = adapter
+    def __init__(self, adapter: MachineAdapter, veto: Callable[[], Callable[[], str]]) -> None:
+        self._adapter, self._veto = adapter, veto
 
     def snapshot(self, *, whole: bool = False) -> Capture:
-        adapter = self._adapter
         self._check_snapshots_enabled()
+        adapter, backend = self._adapter, self._adapter.backend
+        if isinstance(backend, ObjectBackend):
+            return self.as_machine(lambda: finish(self._object_steps(backend, whole)))
         decimal = adapter.context.changed_decimal()
         return self.as_machine(
-            lambda: adapter.backend.capture(
-                adapter.sessions, adapter.version, adapter.extensions, whole, decimal
-            )
+            lambda: backend.capture(adapter.sessions, adapter.version, adapter.extensions, whole, decimal)
         )
 
     def snapshot_steps(self, *, whole: bool = False) -> Stepwise[Capture]:
-        adapter = self._adapter
         self._check_snapshots_enabled()
-        backend, decimal = cast(ObjectBackend, adapter.backend), adapter.context.changed_decimal()
-        return self._steps(
-            backend.capture_steps(adapter.sessions, adapter.version, adapter.extensions, whole, decimal)
-        )
+        return self._steps(self._object_steps(cast(ObjectBackend, self._adapter.backend), whole))
+
+    def _object_steps(self, backend: ObjectBackend, whole: bool) -> Stepwise[Capture]:
+        adapter = self._adapter
+        decimal = adapter.context.changed_decimal()
+        steps = backend.capture_steps(adapter.sessions, adapter.version, adapter.extensions, whole, decimal)
+        return _unless(self._veto(), steps)
 
     def state(self) -> Checkable | None:
         return self.as_machine(lambda: self._adapter.backend.capture_state(self._adapter.extensions.level))
@@ -81,3 +87,9 @@ class Captures:
             return cast("T", adapter.context.run(with_version, adapter.cluster_version, method))
         finally:
             adapter.inside = inside
+
+
+def _unless(objection: Callable[[], str], steps: Stepwise[T]) -> Stepwise[T]:
+    if problem := objection():
+        raise CaptureFailed(problem) from ValueError(problem)
+    return (yield from steps)

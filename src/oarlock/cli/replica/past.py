@@ -169,12 +169,12 @@ class MemberPast:
 
     def back_up(self, write: Write, until: int) -> None:
         """Write the state at an index to a backup."""
-        position = self._past.state_at(adapter := self._new_adapter(), until).position
+        rerun = self._past.state_at(adapter := self._new_adapter(), until)
         if not adapter.can_snapshot:
             raise UsageError(f"cannot write a backup: {_lack_of_snapshots(adapter)}")
         try:
-            with closing(adapter.capture()) as capture:
-                write(position, capture.chunks(), adapter.extensions.tenure.build)
+            with closing(rerun.snapshots.snapshot()) as capture:
+                write(rerun.position, capture.chunks(), adapter.extensions.tenure.build)
         except CaptureFailed as error:
             raise StorageError(f"cannot write the backup: {error}") from None
         for each in getattr(capture, "omissions", ()):

@@ -27,10 +27,12 @@ from oarlock.library.consistency.checksum_files import (
 from oarlock.library.consistency.code_identity import Code, survey_code
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
+from oarlock.library.consistency.sender_checks import SenderChecks
 from oarlock.library.large_captures import LargeCapture, LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.captures import Captures
 from oarlock.machine.dispatcher import Dispatcher
 from oarlock.machine.fingerprints import REMEMBERED
 from oarlock.machine.ports import InThread, Steps, TakesLong, UnreadableSnapshot, run_steps
@@ -64,6 +66,8 @@ class CheckedMachine:
 
     Attributes:
         files: The checksum files, which are opened when the first entry is applied.
+        snapshots: Captures the state, unless commands depend on something that a snapshot would lack.
+        senders: Checks the calls of members with other classes, while this one leads.
         archive: Takes the checksum files that a snapshot covers, once the data directory is open.
         age_of: Returns how many seconds ago a command was appended, or None if the member cannot tell.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
@@ -73,7 +77,6 @@ class CheckedMachine:
         omissions: What a snapshot would not restore, as of the latest look at the state.
         unload: If set, it takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.
         same_code: If set, it limits the entries that followers get: see `oarlock.runtime.snapshot_writer`.
-        bodies: See `Survey.bodies`.
         new_logic: The commands that have changed since the last start, without a declared version.
         has_other_code: Whether anything in the code has changed since the last start.
         warns_of_edits: Whether a changed command is still to be reported. False if a build protects the edit.
@@ -90,15 +93,14 @@ class CheckedMachine:
     ) -> None:
         self.adapter = adapter
         survey = survey_code(adapter)
-        self.code, self.bodies = survey.code, survey.bodies
+        self.code = survey.code
         identity = identify_build(build or "", adapter, survey)
         self.gate = BuildGate(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
         self._dispatcher = Dispatcher(
             adapter, (lambda index: True) if build is None else self.gate.may_execute
         )
+        self.senders = SenderChecks(adapter, self.code, survey.bodies)
         self.executor = adapter.executor
-        if self.executor is not None:
-            self.executor.is_fit = self.gate.is_fit_to_lead
         self.files: ChecksumFiles | None = None
         self.archive: Archive | None = None
         self.age_of: Callable[[Command], float | None] = lambda command: None
@@ -117,6 +119,7 @@ class CheckedMachine:
         self._opened = self._has_run_before = self._is_verifying = False
         self._stops: dict[int, list[Callable[[], None]]] = {}
         self._outside_state = OutsideState(adapter)
+        self.snapshots = Captures(adapter, veto=self._outside_state.check)
         self.replay = ReplayCheck(adapter, RecordedChecksums())
         self.omissions: Sequence[str] = ()
         self._warn_later: Callable[[], None] = lambda: None
@@ -282,7 +285,7 @@ class CheckedMachine:
         if self.captures is not None and self.captures.is_needed:
             return LargeCapture(partial(self._capture_large, self.captures))
         with self._noting_failure(), activity("snapshot"):
-            capture = self.adapter.capture(whole=self.closing or self.is_snapshot_optional())
+            capture = self.snapshots.snapshot(whole=self.closing or self.is_snapshot_optional())
         return ChunkSource(partial(self._chunks, capture), capture.close)
 
     async def _capture_after_entry(self, on_frozen: Callable[[], None]) -> Capture:
@@ -296,7 +299,7 @@ class CheckedMachine:
         def begin() -> Stepwise[Capture]:
             self._check_capturable()
             on_frozen()
-            return self.adapter.capture_steps(whole=self.closing or self.is_snapshot_optional())
+            return self.snapshots.snapshot_steps(whole=self.closing or self.is_snapshot_optional())
 
         with self._noting_failure(lasting_only=True):
             capture = await captures.snapshot(begin)

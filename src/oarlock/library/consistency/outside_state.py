@@ -59,12 +59,11 @@ class OutsideState:
     def __init__(self, adapter: MachineAdapter) -> None:
         self._adapter, self.problem = adapter, ""
         self._changed = ""
+        self._initial: dict[str, set[object]] | None = None
         backend = adapter.backend
         if not (isinstance(backend, ObjectBackend) and backend.is_derived and backend.methods.derived):
             return
         self._pair: DerivedPair = backend.methods.derived
-        self._initial: dict[str, set[object]] | None = None
-        backend.veto = self.check
         try:
             self._note_initial_state()
         except Exception as error:  # Looking at an object can run any code of its class.

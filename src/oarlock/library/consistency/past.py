@@ -186,6 +186,7 @@ class Rerun:
 
     Attributes:
         position: Describes the state that the machine has reached.
+        snapshots: Captures that state.
         commands: How many commands were applied.
         compared: How many of them had a recorded result.
         repeat: Gets each command that only the leader has run, just before its statements are applied.
@@ -201,7 +202,7 @@ class Rerun:
         code: Code | None = None,
     ) -> None:
         self._past = past
-        self._checked = checked
+        self._checked, self.snapshots = checked, checked.snapshots
         self._recorded = recorded
         self._ranges = recorded.ranges()
         self.position = base

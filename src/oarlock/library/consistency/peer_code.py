@@ -12,14 +12,14 @@ from oarlock.library.connections import why_still_starting
 from oarlock.library.consistency import code_rules as rules
 from oarlock.library.consistency.call_probes import CallProbes
 from oarlock.library.consistency.code_identity import Code
+from oarlock.library.consistency.sender_checks import CodeReport, SenderChecks
 from oarlock.machine import MachineAdapter
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.evolution.compatibility import SILENT, Problem, mismatches
-from oarlock.machine.evolution.nodes import ClassSchema, Types, is_listed
+from oarlock.machine.evolution.nodes import ClassSchema, is_listed
 from oarlock.machine.evolution.state_names import with_names_of
 from oarlock.machine.values.calls import Call
-from oarlock.machine.values.results import split_result
 from oarlock.raft import NodeId
 from oarlock.runtime.divergence import agreed_value
 from oarlock.runtime.leader_changes import member_name
@@ -31,33 +31,11 @@ _ANNOUNCE_TICKS, _CONNECT_TICKS = 10, 2
 """How many ticks of the `PeerTable` a member gets to announce its class, and to connect."""
 
 
-class CodeReport(msgspec.Struct, frozen=True, tag="code"):
-    """The out-of-band message in which a member announces its class."""
-
-    checksum: int
-    """Identifies the sender's schema."""
-    knows: int
-    """The checksum of the receiver's schema, as far as the sender knows."""
-    code: int
-    """The sender's `Code.whole`."""
-    python: str
-    halted: bool
-    schema: ClassSchema | None = None
-    """The sender's schema, which is only sent to a member that does not know it."""
-    sources: int = 0
-    """The sender's `Code.sources`."""
-    details: Code | None = None
-    """The sender's code without its parameters, which is only sent to a member with other sources."""
-    stands_by: bool = False
-    """Whether the sender is only halted because another build is in force."""
-    bodies: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
-    """The sender's `Survey.bodies`, if it has a database, and the receiver has another schema."""
-
-
 class PeerCode:
     """What one member knows about the code of the others. A member that is down counts as it was last seen.
 
     Args:
+        senders: Gets what the members announce.
         on_majority: Called with the `Code.sources` that a majority runs without this member, or 0.
         on_other_code: Called with the code and the name of a member that had other sources at the start.
 
@@ -72,12 +50,12 @@ class PeerCode:
         table: PeerTable,
         machine: MachineAdapter,
         code: Code,
-        bodies: dict[str, int],
+        senders: SenderChecks,
         on_majority: Callable[[int], None],
         on_other_code: Callable[[Code, str], None],
     ) -> None:
         self._runtime = runtime = table.runtime
-        self._machine, self._code, self._bodies = machine, code, bodies
+        self._machine, self._code = machine, code
         self._column = table.add_column(CodeReport, self._receive)
         self._column.describe = self._describe
         self._reports = self._column.latest
@@ -94,9 +72,7 @@ class PeerCode:
         self.known = self.uniform = False
         self._configuration = runtime.configuration
         """The configuration as of the latest `_update`."""
-        if machine.executor is not None:
-            machine.executor.signatures.check_sender = self._check_sender
-            machine.executor.misreading = self._misreading
+        self._senders, self._bodies = senders, senders.bodies
         table.on_tick.append(self._tick)
         runtime.startup.require(Step.CLASSES, self._knows_all)
         self._update()
@@ -156,6 +132,7 @@ class PeerCode:
             self._on_majority(agreed_value(configuration, sources) or 0)
         edited = {each: self._schemas[each] for each in sources if sources[each] != self._code.sources}
         self._differing = rules.differing_commands(own, self._schemas)
+        self._senders.learn(self._schemas, self._reports, self._differing)
         self._renumbered = rules.renumbered_members(own, self._schemas)
         self.unsure = rules.commands_to_probe(own, edited)
         if not self.known:
@@ -263,51 +240,6 @@ class PeerCode:
                 return each.text
         return ""
 
-    def _check_sender(self, member: NodeId, call: Call) -> None:
-        """Raise `WrongVersion` if this leader would misread the arguments of a member's call. Thread-safe.
-
-        That member may have checked the call before this one was restarted with other code.
-        """
-        if call.name not in self._differing:
-            return
-        own = self._machine.schema
-        ours, theirs = own.parameters[call.name], self._schemas.get(member, own).parameters.get(call.name)
-        if not theirs:
-            return
-        for each in mismatches(encode_value(call.arguments), ours, theirs):
-            if each.problem is Problem.MISREAD:
-                raise WrongVersion(f"{each.text}. Complete the deployment, or roll it back")
-        for name, meant in zip(ours[0].names, theirs[0].names[: len(call.arguments)], strict=False):
-            # With the same code around it, a parameter with another name has only been renamed.
-            if name != meant and self._has_other_body(member, call.name):
-                raise WrongVersion(
-                    f"{call.name} was edited, and would take the argument {meant!r} as {name!r}. Complete "
-                    "the deployment, or roll it back"
-                )
-
-    def _has_other_body(self, member: NodeId, name: str) -> bool:
-        """Whether a member is known to have other code for a command. Another Python has other bytecode."""
-        report = self._reports.get(member)
-        if report is None or report.bodies is msgspec.UNSET or report.python != self._code.python:
-            return False
-        return name in report.bodies and name in self._bodies and report.bodies[name] != self._bodies[name]
-
-    def _misreading(self, member: NodeId, name: str, result: bytes) -> str:
-        """Return why a member's caller could not use the result of this leader, or "". Thread-safe."""
-        own = self._machine.schema
-        theirs, ours = self._schemas.get(member, own).results.get(name), own.results.get(name)
-        if theirs is ours or not (theirs and ours) or theirs == ours:
-            return ""
-        # A renamed field is dropped under one name, and would have its default under the other.
-        lacks_field = not _fields_in(theirs) <= _fields_in(ours)
-        for each in mismatches(split_result(result)[0], theirs, ours):
-            if each.problem is not Problem.DROPPED or lacks_field:
-                return (
-                    f"this call of {name} was undone, because the caller's member cannot read the result of "
-                    f"the leader's code: {each.text}. Complete the deployment, or roll it back"
-                )
-        return ""
-
     def state_sources(self, obstacle: rules.Obstacle) -> list[NodeId]:
         """Return the members whose state this halted member may take."""
         running = {
@@ -353,7 +285,3 @@ class PeerCode:
         }
         listed = ", ".join(sorted(f"{member_name(runtime.raft, each)} runs {found[each]}" for each in found))
         return f". The versions of Python differ, too: {listed}" if len({*found.values()}) > 1 else ""
-
-
-def _fields_in(types: Types) -> set[tuple[str, str]]:
-    return {(node.label, name) for node in types if node.kind in ("record", "array") for name in node.names}

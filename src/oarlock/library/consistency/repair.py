@@ -20,9 +20,10 @@ import msgspec
 
 from oarlock.errors import OarlockError
 from oarlock.library.backups import back_up
+from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.deployment_watch import DeploymentWatch
 from oarlock.library.large_captures import LargeCaptures
-from oarlock.machine import MachineAdapter, encode_close
+from oarlock.machine import encode_close
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
 from oarlock.runtime.leader_changes import member_name
@@ -71,11 +72,11 @@ class Repair:
     """
 
     def __init__(
-        self, runtime: Runtime, machine: MachineAdapter, data_dir: Path | None, deployment: DeploymentWatch
+        self, runtime: Runtime, machine: CheckedMachine, data_dir: Path | None, deployment: DeploymentWatch
     ) -> None:
         self._deployment = deployment
         self._runtime = runtime
-        self._machine = machine
+        self._machine, self._snapshots = machine.adapter, machine.snapshots
         self._directory = None if data_dir is None else data_dir / DIRECTORY
         self._wanted: dict[NodeId, int] = {}
         self._requested = asyncio.Event()
@@ -172,7 +173,8 @@ class Repair:
         await asyncio.to_thread(self._directory.mkdir, exist_ok=True)
         path = self._directory / f"{self._runtime.applied_index}.backup"
         # No child is needed, because a halted member has no commands that would wait.
-        await back_up(self._runtime, self._machine, path, LargeCaptures(self._runtime, self._machine))
+        large = LargeCaptures(self._runtime, self._machine)
+        await back_up(self._runtime, self._machine, self._snapshots, path, large)
         _log.warning("quarantined this member's state in %s", path)
         return path
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import closing
 from datetime import datetime
 from pathlib import Path
@@ -16,7 +17,7 @@ from oarlock.library.consistency.checksum_files import RecordedChecksums
 from oarlock.library.consistency.logged_calls import describe
 from oarlock.library.consistency.past import Past, Rerun, install
 from oarlock.library.consistency.points import index_of, parse_point
-from oarlock.machine import CaptureFailed, Command, Machine, MachineAdapter, StateMachine
+from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter, StateMachine
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.tenure import stamped
 from oarlock.machine.executed.entries import decode_executed
@@ -85,17 +86,17 @@ def replay(
         rerun = (
             _rerun_to_end(past, adapter) if point is None else past.state_at(adapter, index_of(past, point))
         )
-        commands, compared = rerun.commands, rerun.compared
+        commands, compared, capture = rerun.commands, rerun.compared, rerun.snapshots.snapshot
     else:
         snapshot, chunks = read_backup(path)
         if point not in (None, snapshot.index):
             raise UsageError(f"{path} only has the state at index {snapshot.index}: use a data directory")
         install(adapter, path, chunks, snapshot.index)
-        commands = compared = 0
+        commands, compared, capture = 0, 0, adapter.capture
     index = adapter.applied_index
     if point is None:
         _run_upgrades(adapter)
-        _try_snapshot(adapter)
+        _try_snapshot(adapter, capture)
     return Replayed(commands, compared, adapter.version, index)
 
 
@@ -191,10 +192,10 @@ def _run_upgrades(adapter: MachineAdapter) -> None:
         raise IncompatibleCode(f"the upgrades to version {wanted} have not run: {outcome}")
 
 
-def _try_snapshot(adapter: MachineAdapter) -> None:
+def _try_snapshot(adapter: MachineAdapter, capture: Callable[[], Capture]) -> None:
     try:
         if adapter.snapshots_enabled:
-            with closing(adapter.capture()) as capture:
-                sum(map(len, capture.chunks()))
+            with closing(capture()) as captured:
+                sum(map(len, captured.chunks()))
     except CaptureFailed as error:
         raise IncompatibleCode(str(error)) from error

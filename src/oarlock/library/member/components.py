@@ -123,7 +123,7 @@ class Components:
             table,
             adapter,
             machine.code,
-            machine.bodies,
+            machine.senders,
             on_majority=machine.note_majority,
             on_other_code=machine.note_other_code,
         )

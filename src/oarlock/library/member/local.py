@@ -401,7 +401,8 @@ class LocalAccess(MemberAccess):
                 self._check_own_state()
                 if backup is None:
                     return await self._components.safeguards.snapshot()
-                return await back_up(runtime, self._machine, backup, self._components.machine.captures)
+                checked = self._components.machine
+                return await back_up(runtime, self._machine, checked.snapshots, backup, checked.captures)
         except TimeoutError:
             raise RequestTimeout(timeout, False) from None
 

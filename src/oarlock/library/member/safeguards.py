@@ -79,7 +79,7 @@ class Safeguards:
         self._runtime = runtime
         self._machine = machine
         self._deployment = DeploymentWatch(machine, peers, data_dir)
-        self.repair = Repair(runtime, machine.adapter, data_dir, self._deployment)
+        self.repair = Repair(runtime, machine, data_dir, self._deployment)
         self._quarantined: tuple[str, ...] = ()
         self._data_dir = data_dir
         self.tasks: list[asyncio.Task[None]] = []

@@ -46,10 +46,6 @@ T = TypeVar("T")
 class ObjectBackend(Backend):
     """A state in memory, with the class's own `snapshot` and `restore`, derived ones, or none.
 
-    Attributes:
-        veto: Called before a capture. The capture calls its result, which says why no snapshot may be
-            written, or returns "".
-
     Raises:
         UsageError: `machine` is not a state machine, or its state cannot be serialized.
     """
@@ -101,7 +97,6 @@ class ObjectBackend(Backend):
         self._queried = False
         self._has_pure_queries = vars(type(machine)).get("__oarlock_pure_queries__", False)
         """Whether the class itself, not one of its bases, declares that no query changes an attribute."""
-        self.veto: Callable[[], Callable[[], str]] = lambda: str
 
     @property
     def methods(self) -> SnapshotMethods:
@@ -194,10 +189,9 @@ class ObjectBackend(Backend):
             )
             raise CaptureFailed(problem) from ValueError(problem)
         self._originals.check()
-        steps = self.writer.capture(
+        return self.writer.capture(
             sessions, version, extensions, whole=whole, provisional=self.provisional, decimal=decimal
         )
-        return _unless(self.veto(), steps)
 
     def capture_state(self, level: int) -> Checkable | None:
         return finish(self.capture_state_steps(level))
@@ -324,12 +318,6 @@ def _replaced_batteries(machine: StateMachine) -> dict[str, str]:
         for name, method in replaced_attributes(type(owner)).items()
         if issubclass(type(getattr(owner, "__dict__", {}).get(name)), GenericMachine)
     }
-
-
-def _unless(objection: Callable[[], str], steps: Stepwise[T]) -> Stepwise[T]:
-    if problem := objection():
-        raise CaptureFailed(problem) from ValueError(problem)
-    return (yield from steps)
 
 
 def _outline(machine: StateMachine) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import msgspec
 
@@ -61,6 +61,23 @@ class Batch(msgspec.Struct):
     """These have to be logged first."""
 
 
+class SenderGuard(Protocol):
+    """Compares the leader's class with that of the member which has a call's caller. Thread-safe."""
+
+    def check_sender(self, member: int, call: Call) -> None:
+        """Raise `WrongVersion` if the leader would misread the arguments."""
+
+    def misreading(self, member: int, name: str, result: bytes) -> str:
+        """Return why the member could not read the result, or ""."""
+
+
+class Sender(msgspec.Struct, frozen=True, gc=False):
+    """The member that has the caller of a command."""
+
+    member: int
+    guard: SenderGuard
+
+
 class _Current(msgspec.Struct):
     """The command that is running, and its place in the batch."""
 
@@ -80,9 +97,7 @@ class Executor:
 
     Attributes:
         clock: Returns seconds, to measure commands.
-        is_fit: Returns whether this member's code may run the cluster's commands.
         on_failed_upgrade: Gets an error whose cause is the application's exception.
-        misreading: Returns why the class of a member could not read a command's result, or "".
         should_stop: Is set from another thread once the running batch is no longer wanted.
         running: The name of the latest command that has begun.
         is_upgrading: Whether the latest batch is a switch to another version.
@@ -93,9 +108,7 @@ class Executor:
         self._adapter, self._log = adapter, log
         self.signatures = Signatures(adapter.commands)
         self.clock: Callable[[], float] = lambda: 0.0
-        self.is_fit: Callable[[], bool] = lambda: True
         self.on_failed_upgrade: Callable[[IncompatibleCode], None] = lambda error: None
-        self.misreading: Callable[[int, str, bytes], str] = lambda member, name, result: ""
         self.should_stop = self.is_upgrading = False
         self._current: _Current | None = None
         self.running = self._failure = ""
@@ -115,7 +128,7 @@ class Executor:
     @property
     def is_founding(self) -> bool:
         """Whether a new cluster has yet to log its feature level, which decides who runs its upgrades."""
-        return not self._adapter.extensions.level
+        return self._adapter.execution.awaits_schema
 
     def needs_state(self, command: bytes) -> bool:
         """Whether a command has to go through `execute`."""
@@ -130,13 +143,13 @@ class Executor:
         is_valid = runs_application(call.name) and not self._adapter.extensions.tenure.voids(call.tenure)
         return is_valid and self.is_active
 
-    def execute(self, commands: Sequence[bytes], time: int, senders: Sequence[int] = ()) -> Batch:
+    def execute(self, commands: Sequence[bytes], time: int, senders: Sequence[Sender] = ()) -> Batch:
         """Run the first command, and as many more as suit one batch. Raises `DiskFailure`.
 
         A command that is not run, such as a retry or one of a lock, is logged as it is.
 
         Args:
-            senders: The member that has the caller of each command, if there is a cluster.
+            senders: One for each command, if there is a cluster.
         """
         adapter, first = self._adapter, _call_in(commands[0])
         time = max(time, adapter.sessions.now)
@@ -166,7 +179,7 @@ class Executor:
 
     # ---- Commands
 
-    def _run_batch(self, draft: Draft, commands: Iterable[tuple[bytes, int | None]], time: int) -> Batch:
+    def _run_batch(self, draft: Draft, commands: Iterable[tuple[bytes, Sender | None]], time: int) -> Batch:
         batch, size, sessions = Batch([]), 0, self._adapter.sessions.disposable(time)
         now = self.clock()
         deadline = now + BATCH_SECONDS
@@ -193,7 +206,7 @@ class Executor:
         return batch
 
     def _run(
-        self, draft: Draft, call: Call, data: bytes, sender: int | None
+        self, draft: Draft, call: Call, data: bytes, sender: Sender | None
     ) -> tuple[Effects | Failed, Outcome]:
         adapter, result, self.running = self._adapter, b"", call.name
         try:
@@ -203,8 +216,8 @@ class Executor:
             return adapter.causes.describe(error), _FAILURE
         try:
             (self.running, method, spec), arguments = adapter.bind_encoded(call, data)
-            if sender:
-                self.signatures.check_sender(sender, call)
+            if sender is not None:
+                sender.guard.check_sender(sender.member, call)
         except BaseException as error:  # A validator can raise anything.
             text = f"this call was not executed, because the leader's code cannot run it: {text_of(error)}"
             return Failed(Fault.WRONG_VERSION, text), _FAILURE
@@ -212,7 +225,7 @@ class Executor:
         def run() -> bytes:
             nonlocal result
             result = _encode_result(spec, call, method(*arguments))
-            if sender and (problem := self.misreading(sender, call.name, result)):
+            if sender is not None and (problem := sender.guard.misreading(sender.member, call.name, result)):
                 raise _UnusableResult(Failed(Fault.WRONG_VERSION, problem))
             return result
 

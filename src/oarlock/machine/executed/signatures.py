@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -14,15 +13,10 @@ from oarlock.machine.values.calls import Call
 
 
 class Signatures:
-    """The checksums of a class's commands, which are the same in each of its processes.
-
-    Attributes:
-        check_sender: Raises `WrongVersion` if this class would misread a call from a member with another one.
-    """
+    """The checksums of a class's commands, which are the same in each of its processes."""
 
     def __init__(self, commands: CommandTable) -> None:
         self._commands = commands
-        self.check_sender: Callable[[int, Call], None] = lambda member, call: None
         self._known: dict[tuple[str, int], int] = {}
 
     def of(self, call: Call) -> int:
