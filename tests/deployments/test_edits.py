@@ -17,7 +17,7 @@ from oarlock.library.consistency import repair, replica_check, replica_rules
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
-from oarlock.library.member import safeguards
+from oarlock.library.member import snapshot_timing
 from oarlock.runtime.divergence import Verdict
 from tests.deployments.banks import Bank, NewParameter
 from tests.library.fleet import Counter, Fleet, fleet_in
@@ -43,7 +43,7 @@ async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     # With such short intervals, a pause of this process would let a suspicion expire before any comparison.
     monkeypatch.setattr(replica_check, "_VERDICT_ROUNDS", 10_000)
     monkeypatch.setattr(repair, "KEPT_MAX", KEPT)
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
     async with fleet_in(tmp_path) as fleet:
         yield fleet
 

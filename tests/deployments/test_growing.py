@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.library.member import safeguards
+from oarlock.library.member import snapshot_timing
 from oarlock.server.processes import HOST, PortReservation
 from tests.deployments.banks import Accounts, Bank, Limited
 from tests.polling import PATIENCE, comes_true, until
@@ -41,7 +41,7 @@ class Members:
 
 @pytest.fixture
 def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Members]:
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)  # Only a clean stop writes a snapshot.
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)  # Only a clean stop writes a snapshot.
     with closing(PortReservation()) as ports:
         yield Members(tmp_path, ports)
 

@@ -20,7 +20,7 @@ from oarlock.library.consistency import replica_check, watchdog
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import ChecksumFiles, RecordedChecksums, read_checksums
 from oarlock.library.consistency.replay_check import ReplayCheck, state_sums
-from oarlock.library.member import safeguards
+from oarlock.library.member import snapshot_timing
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
@@ -80,7 +80,7 @@ async def test_a_replay_that_only_changes_the_state_is_refused(
 ) -> None:
     monkeypatch.setattr(replica_check, "INTERVAL", 0.02)
     monkeypatch.setattr(replica_check, "STATE_INTERVAL", 0.02)
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
     async with member(Quiet()) as replica:
         await replica.submit(Quiet.deposit, "ann", 100)
         index, owner = replica.status().applied_index, int(replica.status().id, 16)

@@ -13,7 +13,7 @@ from weakref import WeakSet
 import pytest
 
 import oarlock
-from oarlock.library.member import safeguards
+from oarlock.library.member import safeguards, snapshot_timing
 from oarlock.library.named.state.registry import Registry
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine.snapshots import cursor, reader
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def ports(monkeypatch: pytest.MonkeyPatch) -> Iterator[PortReservation]:
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
     monkeypatch.setattr(safeguards, "PEER_SECONDS", 0.1)
     with closing(PortReservation()) as ports:
         yield ports

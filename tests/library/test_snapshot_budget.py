@@ -16,7 +16,7 @@ import oarlock
 from oarlock.batteries import Dict
 from oarlock.library.consistency import replica_check
 from oarlock.library.consistency.checksum_files import ChecksumFiles
-from oarlock.library.member import safeguards, snapshot_budget
+from oarlock.library.member import snapshot_budget, snapshot_timing
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine.fingerprints import SUM_BYTES
 from oarlock.server.processes import HOST, PortReservation
@@ -29,7 +29,7 @@ BYTES_PER_SECOND = snapshot_budget._BYTES_PER_SECOND
 
 @pytest.fixture(autouse=True)
 def _quick_checks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", TICK_SECONDS)
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", TICK_SECONDS)
     monkeypatch.setattr(replica_check, "INTERVAL", TICK_SECONDS)
     monkeypatch.setattr(replica_check, "_STATE_SHARE", 0)
     monkeypatch.setattr(snapshot_budget, "_BYTES_PER_SECOND", 0)

@@ -8,6 +8,7 @@ from oarlock.machine import MachineAdapter, StateMachine
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings
 from oarlock.raft import Config
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.settings import MemberAttributes
 from oarlock.transport import TcpTransport
 
@@ -29,6 +30,9 @@ class Nothing(StateMachine):
 class Plain(Application):
     def open(self, directory, parts):
         return MachineAdapter(Nothing())
+
+    def abilities(self, machine):
+        return Abilities.of_plain(machine)
 
 
 def node_in(path, **settings):

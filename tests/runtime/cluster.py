@@ -14,6 +14,7 @@ import msgspec
 from oarlock.errors import SnapshotUnavailable, StorageError
 from oarlock.machine import Command
 from oarlock.raft import Config, Configuration, Member, Message, Role
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.storage import DiskSnapshots, DiskSpace, DiskStorage, LoopWorker, MemoryFiles
@@ -155,6 +156,7 @@ class Node:
         self.transport.cut = cluster.is_cut
         self.runtime = Runtime(
             self.machine,
+            abilities=Abilities.of_plain(self.machine),
             config=Config(
                 id=self.id,
                 election_timeout=cluster.election_timeout,

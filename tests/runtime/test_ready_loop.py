@@ -96,6 +96,7 @@ class Bench:
             self,
             policy=SnapshotPolicy(),
             newest=None,
+            same_code=None,
             observations=observations,
         )
         fetching = SnapshotFetcher(
@@ -106,6 +107,7 @@ class Bench:
             self,
             GROUP,
             on_installed=snapshots.installed,
+            unload=None,
         )
         changes = ChangeRequests(self.raft, host, self.conditions, number=5, removed=loop.create_future())
 
@@ -124,6 +126,8 @@ class Bench:
             observations=observations,
             events=turning_points,
             on_configuration=on_configuration,
+            gate=None,
+            executor=None,
         )
         self.ready_loop = ReadyLoop(
             self.raft,

@@ -10,6 +10,7 @@ import pytest
 from oarlock.errors import StorageError, UsageError
 from oarlock.raft import Configuration, Entry, HardState, Member
 from oarlock.raft.types import CompactedPrefix, Snapshot, StoredSnapshot
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.recovery import InitialState, prepare, recover
 from oarlock.storage import MemorySnapshots, MemoryStorage
 from tests.runtime.cluster import Journal, at_once
@@ -60,7 +61,9 @@ class Stored:
             before.append(state, entries, lambda error: None, base)
         await before.close()
         self.log = MemoryStorage(before)
-        return await recover(self.log, self.snapshots, self.machine, initial, at_once)
+        return await recover(
+            self.log, self.snapshots, self.machine, Abilities.of_plain(self.machine), initial, at_once
+        )
 
     async def reloaded(self) -> Any:
         await self.log.close()

@@ -22,6 +22,7 @@ from oarlock.errors import (
 from oarlock.machine import Command
 from oarlock.raft import Config, Configuration, HardState, Message
 from oarlock.raft.messages import Propose, ReadIndex, ReadIndexReply
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import RuntimeLimits
 from oarlock.storage import MemoryStorage
@@ -530,7 +531,8 @@ class TestStart:
 
 def make(storage: MemoryStorage, initial: Configuration | None = None) -> Runtime:
     return Runtime(
-        Journal(),
+        journal := Journal(),
+        abilities=Abilities.of_plain(journal),
         config=Config(id=1),
         initial=Configuration((1,)) if initial is None else initial,
         storage=storage,

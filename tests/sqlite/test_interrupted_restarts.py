@@ -22,7 +22,7 @@ import pytest
 
 import oarlock
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.member import safeguards
+from oarlock.library.member import snapshot_timing
 from oarlock.sqlite.kept_copy import MARKER
 from tests.polling import until
 from tests.sqlite.cluster import Cluster, close_without_snapshot
@@ -125,7 +125,7 @@ class Crashes:
 
 @pytest.fixture(autouse=True)
 def small_and_quiet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
     monkeypatch.setattr("oarlock.library.consistency.replica_check.INTERVAL", 3600)
 
 

@@ -13,7 +13,7 @@ import pytest
 
 import oarlock
 from oarlock.library import exactly_once
-from oarlock.library.member import safeguards
+from oarlock.library.member import snapshot_timing
 from oarlock.library.member.features import Features
 from oarlock.machine.executed import executor
 from oarlock.machine.levels import Since
@@ -76,7 +76,7 @@ class IndexedTill(DearTill, IndexedBank, version=2):
 
 @pytest.fixture(autouse=True)
 def _fresh(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
     runs.clear()
     may_end.clear()
     may_begin.clear()

@@ -36,7 +36,7 @@ async def start_beside(cluster: Cluster, of_leader: Any, of_listener: Any) -> tu
     """Return a voter, and a member that runs no commands even if it is elected."""
     voters = [await cluster.start(of_leader, name, "abc") for name in "ab"]
     listener = await cluster.start(of_listener, "c", "abc")
-    listener._adapter.executor.is_fit = lambda: False
+    listener._access.running().sequencer._is_fit = lambda: False
     await until_started([*voters, listener])
     return voters[0], listener
 

@@ -18,7 +18,7 @@ from oarlock.cli import run
 from oarlock.cli.replica.past import MemberPast
 from oarlock.library.backups import write_backup
 from oarlock.library.consistency import repeated_calls
-from oarlock.library.member import safeguards
+from oarlock.library.member import snapshot_timing
 from oarlock.library.member.features import Features
 from oarlock.machine.levels import Since
 from oarlock.server.processes import HOST, PortReservation
@@ -84,7 +84,7 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the directory of a member that has a short log after its snapshot."""
     data = tmp_path_factory.mktemp("past") / "a"
     with closing(PortReservation()) as ports, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+        patch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
         options = {"initial_cluster": f"a=http://{HOST}:{ports.take()}", "request_timeout": PATIENCE}
         with Replica(Diary(), name="a", data_dir=data, **options) as replica:
             replica.upgrade()

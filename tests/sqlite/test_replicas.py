@@ -19,7 +19,7 @@ import pytest
 import oarlock
 from oarlock.cli.replica.past import MemberPast
 from oarlock.library.backups import write_backup
-from oarlock.library.member import safeguards
+from oarlock.library.member import snapshot_timing
 from oarlock.storage.files import DiskUsage, RealFiles
 from tests.polling import PATIENCE, until
 from tests.settings import seed_or
@@ -108,7 +108,7 @@ async def test_a_replay_that_another_sqlite_changes_is_refused(cluster: Cluster,
         def store(self) -> None:
             self.db.execute("insert into notes values ('day', date(2460000))")
 
-    monkeypatch.setattr("oarlock.library.member.safeguards.PAUSE_SECONDS", PATIENCE)
+    monkeypatch.setattr("oarlock.library.member.snapshot_timing.PAUSE_SECONDS", PATIENCE)
     replica = await cluster.start(Rounding)
     await replica.submit(Rounding.store)
     check = replica._access._components.safeguards._check
@@ -303,7 +303,7 @@ async def test_two_members_with_new_code_recover_from_a_crash_without_the_third(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader may write no snapshot until its replay has ended, for which it needs the lagging member."""
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
     policy = oarlock.SnapshotPolicy(trailing_entries=2)
     a, b, c = await cluster.start_three(Bank, snapshots=policy)
     await a.submit(Bank.transfer, "ann", "bob", 1)

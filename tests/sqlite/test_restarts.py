@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.library.member import safeguards
+from oarlock.library.member import snapshot_timing
 from oarlock.sqlite import capture, statement_log
 from oarlock.sqlite.kept_copy import MARKER
 from oarlock.sqlite.store import Store
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def only_last_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
 
 
 @pytest.fixture

@@ -153,10 +153,7 @@ class Machine(Protocol):
 
     @property
     def can_snapshot(self) -> bool:
-        """Whether snapshots are supported. Without snapshots, the whole log is kept in memory and on disk.
-
-        A machine that can only load them also has an attribute `can_restore`, which is true.
-        """
+        """Whether snapshots are supported. Without snapshots, the whole log is kept in memory and on disk."""
 
     def capture(self) -> Capture:
         """Capture the state at `applied_index`.

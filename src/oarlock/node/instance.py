@@ -174,6 +174,7 @@ class MemberInstance:
         settled = None if peers is None or join_response else peers.settled
         self.runtime = runtime = Runtime(
             self.machine,
+            abilities=application.abilities(self.machine),
             config=replace(settings.config, id=member_id),
             initial=initial,
             storage=self.storage,

@@ -591,7 +591,7 @@ class Node:
         )
         await instance.open(self._application, plan, join_response, self._hold)
         runtime = instance.runtime
-        runtime.describe = self._describe
+        runtime.reporter.describe = self._describe
         runtime.failed.add_done_callback(self._remember_failure)
         if settings.bootstrap_expect and instance.locator is not None:
             await self._finish_founding(instance, instance.locator)

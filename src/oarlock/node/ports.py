@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
@@ -18,6 +19,7 @@ from oarlock.machine import Machine
 from oarlock.node.refounding import Offer
 from oarlock.node.self_adding import VOTERS_DEFAULT, Callers
 from oarlock.raft import Config, Configuration, Member, NodeId
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.ports import Transport
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
@@ -161,7 +163,7 @@ class HaltRequired(StorageError):
     """The member cannot continue with this software. It keeps its data, and only reports its status."""
 
 
-class Application:
+class Application(ABC):
     """A member's state machine, and the services around it.
 
     `open` and `serve` are called each time that the member is opened. Both methods register their cleanup on
@@ -173,11 +175,15 @@ class Application:
         """Whether `open` can provide a state machine again, after the member was closed."""
         return True
 
+    @abstractmethod
     def open(self, directory: DataDir | None, parts: AsyncExitStack) -> Machine:
         """Open the state machine. The directory is None if everything is kept in memory."""
-        raise NotImplementedError
 
-    async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
+    @abstractmethod
+    def abilities(self, machine: Machine) -> Abilities:
+        """Describe the state machine that `open` has just returned."""
+
+    async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:  # noqa: B027
         """Start the services of a member that has loaded its log."""
 
     def has_started(self, learner: Member) -> bool:

@@ -78,6 +78,7 @@ class Applier:
 
     Args:
         on_configuration: called when a configuration was committed.
+        gate: see `Abilities`.
         on_term: called before the first entries of a term are applied, while the log still has them.
         pace: if given, entries are applied in slices, between which the event loop does its other work.
         executor: tells the pace what commands have cost their leader, if the state is a database.
@@ -97,14 +98,14 @@ class Applier:
     observations: RuntimeMetrics
     events: ClusterEvents
     on_configuration: Callable[[], None]
+    gate: Gate | None
+    executor: Executor | None
     on_term: Callable[[], None] = lambda: None
     pace: ApplyPace | None = None
-    executor: Executor | None = None
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
-        self._gate: Gate | None = getattr(self.machine, "gate", None)
-        if (gate := self._gate) is not None:
+        if (gate := self.gate) is not None:
             self.raft.snapshots.may_write = lambda: gate.may_snapshot
         self._term = 0
         self._task: asyncio.Task[None] | None = None
@@ -257,8 +258,8 @@ class Applier:
 
     def _hold(self, ready: Ready) -> None:
         self._held.append(ready)
-        if self._gate is not None and isinstance(self.halted, StandsBy):
-            self._gate.hold(ready.committed)
+        if self.gate is not None and isinstance(self.halted, StandsBy):
+            self.gate.hold(ready.committed)
             self._note_configurations(ready.committed)
             if ready.committed[0].index <= self._recovered_index:
                 return  # These entries were loaded anyway, and would stop the member again at every start.
@@ -285,9 +286,9 @@ class Applier:
             self._install(ready.install)
         if len(ready.committed) > 1:
             ready = self._slice(ready)
-        if ready.committed and self._gate is not None and self.halted is None:
-            if not (count := self._gate.admit(ready.committed)):
-                self.halt(StandsBy(self._gate.reason))
+        if ready.committed and self.gate is not None and self.halted is None:
+            if not (count := self.gate.admit(ready.committed)):
+                self.halt(StandsBy(self.gate.reason))
             elif count < len(ready.committed):
                 ready = self._split(ready, count)
         if ready.committed:
@@ -433,7 +434,7 @@ class Applier:
         self.halted, self._held, self._held_bytes = None, [], 0
         self.raft.applied(snapshot.index)
         self.proposals.skipped(snapshot.term)
-        if self._gate is not None and self._gate.unreadable:
-            self.halt(StandsBy(self._gate.reason))
+        if self.gate is not None and self.gate.unreadable:
+            self.halt(StandsBy(self.gate.reason))
         self.reads.applied(snapshot.index)
         self.on_configuration()

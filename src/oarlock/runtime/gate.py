@@ -9,7 +9,7 @@ from oarlock.raft.types import Entry
 
 
 class Gate(Protocol):
-    """The optional attribute `gate` of a state machine, which decides when its member stands by."""
+    """Decides when a member stands by."""
 
     @property
     def reason(self) -> str: ...

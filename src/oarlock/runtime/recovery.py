@@ -39,6 +39,7 @@ from oarlock.raft.types import (
     Snapshot,
     StoredSnapshot,
 )
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.gate import Gate
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
 from oarlock.runtime.proposals import TAG_BYTES, settle
@@ -65,6 +66,7 @@ async def recover(
     log: LogStorage,
     snapshots: SnapshotStorage | None,
     machine: Machine,
+    abilities: Abilities,
     initial: Configuration | None,
     in_thread: InThread,
     is_kept: Callable[[StoredSnapshot], bool] | None = None,
@@ -98,7 +100,7 @@ async def recover(
     # An empty state machine is restored faster from the snapshot, even if the log has all entries.
     index = machine.applied_index
     if index < start.base.index or index == 0:
-        return await _restore(log, snapshots, machine, start, stored.snapshot, in_thread)
+        return await _restore(log, snapshots, machine, abilities, start, stored.snapshot, in_thread)
     return msgspec.structs.replace(start, applied_index=index)
 
 
@@ -106,6 +108,7 @@ async def _restore(
     log: Any,
     snapshots: SnapshotStorage | None,
     machine: Machine,
+    abilities: Abilities,
     start: InitialState,
     snapshot: Snapshot,
     in_thread: InThread,
@@ -113,12 +116,12 @@ async def _restore(
     """Install a snapshot, and apply the committed entries after it that are only on the disk."""
     start = msgspec.structs.replace(start, applied_index=max(snapshot.index, start.base.index))
     try:
-        await _install(snapshots, machine, snapshot.index, in_thread)
+        await _install(snapshots if abilities.can_restore else None, machine, snapshot.index, in_thread)
     except UnreadableSnapshot as error:
         return msgspec.structs.replace(start, unreadable=error)
     if not (left_out := range(snapshot.index + 1, start.base.index + 1)):
         return start
-    gate: Gate | None = getattr(machine, "gate", None)
+    gate = abilities.gate
     try:
         is_complete = await _replay(log.read_entries(left_out), machine, gate, in_thread)
     except IncompatibleCode as error:
@@ -201,7 +204,7 @@ def _starting_point(
 async def _install(
     snapshots: SnapshotStorage | None, machine: Machine, index: Index, in_thread: InThread
 ) -> None:
-    if snapshots is None or not getattr(machine, "can_restore", machine.can_snapshot):
+    if snapshots is None:
         why = (
             f"there is a snapshot up to index {index}, but this state machine cannot be restored from it: "
             "it needs both `snapshot` and `restore`"

@@ -6,18 +6,17 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import msgspec
 
-from oarlock.errors import Busy, NoRoom, OarlockError, RequestError, Stopped, StorageError, UsageError
+from oarlock.errors import Busy, NoRoom, OarlockError, RequestError, Stopped, UsageError
 from oarlock.machine import Machine
-from oarlock.machine.backends.keeper import Keeper
-from oarlock.machine.executed.executor import Executor, may_overtake
+from oarlock.machine.executed.executor import may_overtake
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.addresses import PeerAddresses
 from oarlock.runtime.applier import Applier, StandsBy
 from oarlock.runtime.apply_pace import ApplyPace
@@ -27,6 +26,7 @@ from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.drain import Drain
 from oarlock.runtime.failure_detector import FailureDetector
 from oarlock.runtime.handovers import Departure, Handovers
+from oarlock.runtime.last_snapshot import LastSnapshot
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.leader_jobs import LeaderJobs, follow_priorities
 from oarlock.runtime.metrics import RuntimeMetrics
@@ -37,16 +37,16 @@ from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.recovery import InitialState, prepare, recover
+from oarlock.runtime.reporter import Reporter
 from oarlock.runtime.sequencer import Sequencer
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
 from oarlock.runtime.startup import Startup, Step
-from oarlock.runtime.status import Difference, MachineStatus, Status, ended, hexadecimal, member_status
+from oarlock.runtime.status import Difference, Status
 
 _log = logging.getLogger("oarlock.runtime")
 
-_POLL_SECONDS = 0.005
 _OWN_COMMAND_BYTES = 1024
 """A member's own commands are shorter. A client's large command may come without a `request`."""
 
@@ -61,6 +61,7 @@ class Runtime:
     Args:
         machine: the state machine. `machine.applied_index` is the last entry that the state machine has
             applied.
+        abilities: what the state machine offers beyond that.
         config: the core's settings. `config.id` is this member's ID. If `config.log_entries_kept` is None,
             its value is derived from the snapshot policy.
         initial: the configuration with which to bootstrap the cluster if the storage is empty. If `initial`
@@ -86,8 +87,7 @@ class Runtime:
         landmarks: returns the index, term and checksum of a few committed entries, which reveal a fork.
         gone: the peers that have been down for so long that a cluster which heals no longer waits for them.
         difference: the first difference between the replicas of the state machine, if one was found.
-        machine_status: returns the versions of a user-defined state machine, for the status.
-        describe: a hook that adds life cycle information to the status.
+        reporter: assembles the status.
         startup: the conditions that finish the start of this member, and make it healthy.
         is_watched: returns whether clients watch the state machine for changes. If not, a follower may apply
             entries in larger batches.
@@ -107,6 +107,7 @@ class Runtime:
         self,
         machine: Machine,
         *,
+        abilities: Abilities,
         config: Config,
         initial: Configuration | None,
         storage: LogStorage,
@@ -128,8 +129,6 @@ class Runtime:
         self.landmarks: Callable[[], tuple[tuple[Index, Term, int], ...]] = tuple
         self.gone: list[NodeId] = []
         self.difference: Difference | None = None
-        self.machine_status: Callable[[], MachineStatus] | None = None
-        self.describe: Callable[[Status], Status] = lambda status: status
         self.startup = startup = Startup()
         startup.require(Step.CATCH_UP, lambda: math.isfinite(self._reads.fresh_at) or self._reads.has_had_log)
         startup.require(Step.PUBLISH, lambda: self.own_entry.unpublished is None)
@@ -144,10 +143,11 @@ class Runtime:
         self.has_requests = self.snapshot_at_close = False
         self._paused, self._paused_until = "", 0.0
         self._loop = loop = asyncio.get_running_loop()
-        self._machine = machine
-        self._keeper: Keeper | None = getattr(machine, "keeper", None)
-        self._is_state_kept = False
-        """Whether the start has used a kept database, instead of reading its snapshot."""
+        self._machine, self._abilities = machine, abilities
+        keeper = None if abilities.database is None else abilities.database.keeper
+        self._last_snapshot = LastSnapshot(
+            keeper, lambda: (self.cluster_id, self.node_id), self._differs_from_all
+        )
         self._config = config
         self._initial = initial
         self._storage = storage
@@ -164,8 +164,6 @@ class Runtime:
         self._host = msgspec.structs.replace(host or Host(), wake=self._wake, fail=self.fail)
         self._clock = self._host.clock
         self.pace = ApplyPace(self._clock)
-        self._runs_application = getattr(machine, "gate", None) is not None
-        """Whether the commands are a program's own, which can take any time, and have to keep their order."""
         self.in_thread = self._host.in_thread
         self.limits = limits or RuntimeLimits()
         self._admission = founding
@@ -198,7 +196,7 @@ class Runtime:
             batch_bytes_max=self.limits.batch_bytes_max,
             grace=lambda: backlog_seconds if self.has_backlog else 0.0,
             on_overdue=lambda request, term: self.on_overdue(request, term),
-            keeps_order=self._runs_application,
+            keeps_order=abilities.gate is not None,
             is_left_to_caller=lambda request, losses: self.is_left_to_caller(request, losses),
             explain=lambda: self.explain_timeout() or self.explain_wait(),
             wake=self._wake,
@@ -217,6 +215,7 @@ class Runtime:
         rejoin."""
         self.configuration_observers: list[Callable[[Configuration], None]] = []
         """Called whenever a new configuration takes effect."""
+        self.reporter = Reporter(transport, self._clock, startup, self.failed, self.removed)
 
     # ---- Start and shutdown
 
@@ -229,8 +228,10 @@ class Runtime:
             UsageError: the storage does not belong to an initial member.
         """
         snapshots = self._snapshot_storage
-        is_kept = self._claim_kept_state if self._keeper and self._keeper.has_copy else None
-        start = await recover(self._storage, snapshots, self._machine, self._initial, self.in_thread, is_kept)
+        is_kept = self._last_snapshot.claim if self._last_snapshot.has_kept_copy else None
+        start = await recover(
+            self._storage, snapshots, self._machine, self._abilities, self._initial, self.in_thread, is_kept
+        )
         if self._closed:
             raise Stopped("the member was closed while it was starting")
         if snapshots is not None and not self._machine.can_snapshot:
@@ -239,7 +240,7 @@ class Runtime:
             )
             snapshots = None
         ready_loop = self._assemble(start, snapshots)
-        if self._is_state_kept and start.snapshot is not None:
+        if self._last_snapshot.is_state_kept and start.snapshot is not None:
             self._snapshots.check_data(start.snapshot)
         if start.unreadable is not None:
             self.halt(start.unreadable)
@@ -253,17 +254,6 @@ class Runtime:
             self._transport.serve_snapshots(self._group, self._snapshots.open)
         ready_loop.schedule()
         self._updating_entry = self.spawn(self.own_entry.run())
-
-    def _claim_kept_state(self, stored: StoredSnapshot) -> bool:
-        self._is_state_kept = self._keeper is not None and self._keeper.claim(self._name_of(stored))
-        return self._is_state_kept
-
-    def _name_of(self, stored: StoredSnapshot) -> str:
-        """Identify a snapshot for the `Keeper`. A recovery or a replacement changes one of the two IDs."""
-        return (
-            f"cluster {self.cluster_id:x}, member {self.node_id:x}, index {stored.snapshot.index}, "
-            f"term {stored.snapshot.term}, size {stored.size}, checksum {stored.checksum:08x}"
-        )
 
     async def _begin(self) -> None:
         """Start participating once the peers have confirmed that this member has not lost its data."""
@@ -302,7 +292,7 @@ class Runtime:
 
     def _assemble(self, start: InitialState, snapshots: SnapshotStorage | None) -> ReadyLoop:
         """Create the consensus core and the components that drive it."""
-        host, group, machine = self._host, self._group, self._machine
+        host, group, machine, abilities = self._host, self._group, self._machine, self._abilities
         kept = self._config.log_entries_kept
         if snapshots is None:
             kept = None  # a follower may need any entry
@@ -330,11 +320,19 @@ class Runtime:
             self._storage,
             policy=self._policy,
             newest=start.snapshot,
+            same_code=abilities.same_code,
             observations=self.observations,
         )
         self._snapshots.recovered(start.entries, start.bytes_before, raft.applied_index)
         self._fetching = SnapshotFetcher(
-            raft, host, machine, snapshots, self._transport, group, self._snapshots.installed
+            raft,
+            host,
+            machine,
+            snapshots,
+            self._transport,
+            group,
+            self._snapshots.installed,
+            abilities.unload,
         )
         number = host.random.getrandbits(48)
         self._changes = ChangeRequests(raft, host, self._conditions, number, self.removed)
@@ -345,7 +343,7 @@ class Runtime:
             raft, self._changes, self._addresses, self._peers, self._own, self.is_connected
         )
         self._transport.connection_observers.append(self._events.connection)
-        executor: Executor | None = getattr(machine, "executor", None)
+        database = abilities.database
         self._applier = applier = Applier(
             raft,
             host,
@@ -359,11 +357,12 @@ class Runtime:
             events=self._events,
             on_configuration=self._on_configuration,
             on_term=self._on_commit,
-            pace=self.pace if self._runs_application else None,
-            executor=executor,
+            pace=None if abilities.gate is None else self.pace,
+            gate=abilities.gate,
+            executor=None if database is None else database.executor,
         )
-        if executor is not None:
-            self.sequencer = Sequencer(raft, host, applier, executor, self.limits.command_timeout, self.leave)
+        if database is not None:
+            self.sequencer = Sequencer(raft, host, applier, database, self.limits.command_timeout, self.leave)
             self._drain = Drain(raft, host, self.out_of_band)
             self._proposals.is_urgent = may_overtake
         self._ready_loop = ReadyLoop(
@@ -409,8 +408,8 @@ class Runtime:
             await self._fetching.close()
             await self._write_last_snapshot()
             await self._snapshots.close()
-            if drain is not None:
-                self._warn_of_replay(drain)
+            if drain is not None and not (self.failed.done() or self.removed.done()):
+                self._last_snapshot.warn_of_replay(self._snapshots.newest, drain)
             await self._keep_state()
         self._proposals.close()
         self._reads.close()
@@ -438,36 +437,10 @@ class Runtime:
         return is_trusted and not (self.failed.done() or self.removed.done())
 
     async def _write_last_snapshot(self) -> None:
-        snapshots = self._snapshots
-        if not self._is_sound():
-            return
-        self._proposals.close()  # callers need not wait for the snapshot
-        self._reads.close()
-        snapshots.is_hurried = True
-        if self._keeper is not None:
-            self._keeper.is_stopping = True
-        if not self._wants_last_snapshot():
-            await snapshots.data_checked()  # The next start depends on the snapshot that there is.
-        await snapshots.check_file()
-        if self._wants_last_snapshot():
-            await self._snapshot_written()  # One that has begun earlier may be enough.
-        if self._wants_last_snapshot():
-            snapshots.retry()  # There will be no later attempt.
-            with suppress(StorageError):  # already reported, and the Raft log has everything
-                await self._snapshot_now()
-
-    def _wants_last_snapshot(self) -> bool:
-        keeper = self._keeper
-        if self._snapshots.needs_replacement:
-            return True
-        if keeper is None or not self.snapshot_at_close:
-            return self.snapshot_at_close
-        # The snapshot would replace the log, from which the next start can still rebuild the right rows.
-        return not (self._are_rows_covered() or keeper.is_in_doubt or self._differs_from_all())
-
-    def _are_rows_covered(self) -> bool:
-        keeper, newest = self._keeper, self._snapshots.newest
-        return keeper is not None and newest is not None and keeper.is_covered_by(newest.snapshot.index)
+        if self._is_sound():
+            self._proposals.close()  # callers need not wait for the snapshot
+            self._reads.close()
+            await self._last_snapshot.write(self._snapshots, is_wanted=self.snapshot_at_close)
 
     def _differs_from_all(self) -> bool:
         """Whether the members differ, and no other one has this member's state."""
@@ -475,21 +448,11 @@ class Runtime:
             return False
         return (member_name(self.raft, self.node_id),) in self.difference.members
 
-    def _warn_of_replay(self, drain: Drain) -> None:
-        if not (
-            self.failed.done() or self.removed.done() or (self._are_rows_covered() and drain.has_applied_all)
-        ):
-            _log.warning(
-                "this member stops with statements that no snapshot covers, and its next start runs them: "
-                "start it with the same SQLite, because another one may compute other rows"
-            )
-
     async def _keep_state(self) -> None:
         """Leave a database to the next start, unless there is any doubt about it."""
-        keeper, stored = self._keeper, self._snapshots.newest
         is_disputed = self.difference is not None and not self.difference.settled
-        if keeper and stored and self.snapshot_at_close and self._is_sound() and not is_disputed:
-            await self.in_thread(keeper.keep, stored.snapshot.index, self._name_of(stored))
+        if self.snapshot_at_close and self._is_sound() and not is_disputed:
+            await self._last_snapshot.keep_state(self._snapshots.newest, self.in_thread)
 
     # ---- Requests
 
@@ -635,7 +598,7 @@ class Runtime:
     async def write_snapshot(self) -> StoredSnapshot:
         """Return a durable snapshot of the applied state. Raises `StorageError` or `Stopped`."""
         self._running()
-        return await self._snapshot_now()
+        return await self._snapshots.write_now()
 
     async def read_snapshot(self, machine: Machine, index: Index) -> Any:
         """Return a stored snapshot in the form that `machine.install` takes. Raises `StorageError`."""
@@ -644,20 +607,6 @@ class Runtime:
     def retry_snapshots(self) -> None:
         """End the delay that follows a failed snapshot, because its cause is gone."""
         self._snapshots.retry()
-
-    async def _snapshot_now(self) -> StoredSnapshot:
-        snapshots, index = self._snapshots, self.applied_index
-        await snapshots.check_file()
-        await self._snapshot_written()
-        snapshots.take()
-        await self._snapshot_written()
-        if snapshots.newest is None or snapshots.newest.snapshot.index < index:
-            raise StorageError("cannot write a snapshot now: see the member's log output")
-        return snapshots.newest
-
-    async def _snapshot_written(self) -> None:
-        while self._snapshots.writing:  # noqa: ASYNC110 - the ready loop is stopped during shutdown
-            await asyncio.sleep(_POLL_SECONDS)
 
     def disk_capacity(self, size: int) -> float:
         """Return the largest state for which the disk has room: see `SnapshotWriter.disk_capacity`."""
@@ -868,30 +817,10 @@ class Runtime:
 
     def status(self) -> Status:
         """Return how this member sees itself and the others. Raises `Stopped` before `start`."""
-        status = member_status(
-            self._started(),
-            now=self._clock(),
-            connections=self._transport.peer_status(),
-            removed=self.removed.done(),
-            cluster_id=hexadecimal(self.cluster_id),
-            difference=self.difference,
-            starting=self.startup.unfinished(),
-            machine=None if self.machine_status is None else self.machine_status(),
+        paused = self._paused if self._is_paused() else ""
+        return self.reporter.status(
+            self._started(), self.cluster_id, self.difference, paused=paused, is_closed=self._closed
         )
-        status = self.describe(msgspec.structs.replace(status, unready=self.startup.health_problem()))
-        if self._is_paused():
-            status = msgspec.structs.replace(status, waiting=self._paused)
-        failure = self._failure()
-        return ended(status, failure) if failure else status
-
-    def _failure(self) -> str:
-        """Return why this member has stopped, or ""."""
-        if self._closed:
-            return "it was closed"
-        if not self.failed.done() or self.failed.cancelled():
-            return ""
-        error = self.failed.result()
-        return str(error) if isinstance(error, OarlockError) else f"{type(error).__name__}, see its log"
 
     def turning_points(self, since: str = "") -> EventHistory:
         """Return this member's cluster events, or only those after an `EventHistory.mark`."""

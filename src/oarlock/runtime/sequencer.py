@@ -17,9 +17,10 @@ from functools import partial
 from itertools import islice, takewhile
 
 from oarlock.errors import Busy, OarlockError
-from oarlock.machine.executed.executor import BATCH_SECONDS, Batch, Executor, may_overtake
+from oarlock.machine.executed.executor import BATCH_SECONDS, Batch, Sender, may_overtake
 from oarlock.raft import NodeId, Raft
 from oarlock.raft.leader_state import LeaderState
+from oarlock.runtime.abilities import Database
 from oarlock.runtime.applier import REST_SECONDS, Applier
 from oarlock.runtime.apply_pace import SLICE_SECONDS
 from oarlock.runtime.command_thread import CommandThread, Interrupted
@@ -59,12 +60,13 @@ class Sequencer:
         raft: Raft,
         host: Host,
         applier: Applier,
-        executor: Executor,
+        database: Database,
         command_timeout: float,
         leave: Callable[[OarlockError], None],
     ) -> None:
         self._command_timeout, self._leave = command_timeout, leave
-        self._raft, self._host, self._applier, self.executor = raft, host, applier, executor
+        self._raft, self._host, self._applier, self.executor = raft, host, applier, database.executor
+        self._is_fit, self._sender_guard = database.is_fit, database.senders
         self.peers_execute = self._is_closing = False
         self.waited_seconds = self._starved_seconds = 0.0
         self.on_starved: Callable[[float], None] = lambda seconds: None
@@ -83,8 +85,8 @@ class Sequencer:
         self._batch: list[bytes] = []
         """What has been run, but not logged yet. It replaces the first of the held commands."""
         self._fragments: Iterator[bytes] = iter(())
-        executor.clock, raft.holds_back = host.clock, self._hold
-        executor.on_failed_upgrade = _report_upgrade
+        self.executor.clock, raft.holds_back = host.clock, self._hold
+        self.executor.on_failed_upgrade = _report_upgrade
 
     @property
     def is_active(self) -> bool:
@@ -93,7 +95,7 @@ class Sequencer:
 
     @property
     def can_execute(self) -> bool:
-        return self.executor.is_active and self._is_sound and self.executor.is_fit()
+        return self.executor.is_active and self._is_sound and self._is_fit()
 
     @property
     def is_behind(self) -> bool:
@@ -129,7 +131,7 @@ class Sequencer:
         """Whether the first held call has to wait for another leader."""
         if not self._is_sound:
             return True
-        return not self.executor.is_fit() and self.executor.needs_code(self._held[0][0][TAG_BYTES:])
+        return not self._is_fit() and self.executor.needs_code(self._held[0][0][TAG_BYTES:])
 
     # ---- Holding
 
@@ -204,10 +206,10 @@ class Sequencer:
 
     def _run(self, now: float) -> None:
         executor, calls = self.executor, self._next_calls()
-        if not executor.is_fit():
+        if not self._is_fit():
             calls = [*takewhile(lambda each: not executor.needs_code(each), calls)]
         executor.should_stop = False
-        senders = [sender for _, sender in islice(self._held, len(calls))]
+        senders = [Sender(member, self._sender_guard) for _, member in islice(self._held, len(calls))]
         self._thread.start(partial(executor.execute, calls, self._raft.next_timestamp(now), senders))
         if self._wait(SLICE_SECONDS):
             self._starved_seconds = 0.0

@@ -91,6 +91,7 @@ class SnapshotFetcher:
     transport: Transport
     group: int
     on_installed: Callable[[StoredSnapshot], None]
+    unload: Callable[[], list[Any]] | None
 
     def __post_init__(self) -> None:
         self.offer: InstallSnapshot | None = None
@@ -104,7 +105,6 @@ class SnapshotFetcher:
         """The latest snapshot that arrived completely."""
         self._prepared: tuple[Snapshot, Any] | None = None
         self._then: Callable[[Snapshot], None] | None = None
-        self._unload: Callable[[], list[Any]] | None = getattr(self.machine, "unload", None)
         self._garbage: list[Any] = []
         """What is left of the states that snapshots have replaced."""
         self._freeing: asyncio.Task[None] | None = None
@@ -149,8 +149,8 @@ class SnapshotFetcher:
         An error leaves the member without a state, so it has to stop. Its next start loads that snapshot.
         """
         deadline = self.host.clock() + _UNLOAD_SECONDS
-        while self._unload is not None and self.host.clock() < deadline and not abandoned():
-            if unloaded := self._unload():
+        while self.unload is not None and self.host.clock() < deadline and not abandoned():
+            if unloaded := self.unload():
                 self._garbage.append(unloaded)
                 del unloaded  # Only what nothing else refers to is freed in steps.
                 await self._free_garbage()
@@ -230,7 +230,7 @@ class SnapshotFetcher:
                 fetched = False
             if not fetched and (problem := await self._fetch(storage, offer)):
                 return problem, _NEXT_OFFER_SECONDS
-            if self._unload is not None and self._then is None and offer.size >= DEFERRED_BYTES_MIN:
+            if self.unload is not None and self._then is None and offer.size >= DEFERRED_BYTES_MIN:
                 self._prepared = offer.snapshot, _DEFERRED
                 return "", 0.0
             prepared = await self._in_thread(

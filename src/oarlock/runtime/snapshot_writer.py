@@ -51,6 +51,7 @@ from oarlock.runtime.snapshot_serving import ServedSnapshots, is_missing, may_lo
 
 _log = logging.getLogger("oarlock.runtime")
 
+_WRITTEN_POLL_SECONDS = 0.005
 _RETRY_SECONDS_MAX = 60.0
 _ATTEMPTS_FOR_EMPTY_MEMBER = 3
 """After this many failures, an empty member gets the log. Otherwise, such a cluster could never grow."""
@@ -82,6 +83,7 @@ class SnapshotWriter:
     Args:
         storage: stores the snapshots. If `storage` is None, the member writes no snapshots, and keeps the
             whole log.
+        same_code: see `Abilities`.
         newest: the newest durable snapshot, written or received; None if there is none, or it is damaged.
     """
 
@@ -92,6 +94,7 @@ class SnapshotWriter:
     log_storage: LogStorage
     policy: SnapshotPolicy
     newest: StoredSnapshot | None
+    same_code: range | None
     observations: RuntimeMetrics
 
     def __post_init__(self) -> None:
@@ -123,7 +126,6 @@ class SnapshotWriter:
         self.is_hurried = False
         """Whether the member stops, so that nothing else needs the CPU and the disk."""
         self._closed = False
-        self._same_code: range | None = getattr(self.machine, "same_code", None)
         self._capacity = math.inf
         """The latest result of `disk_capacity`."""
         self._stuck_since = math.inf
@@ -196,7 +198,7 @@ class SnapshotWriter:
             self._entries += max(applied_index - since, 0)
             applied = [len(entry.data) for entry in entries if since < entry.index <= applied_index]
             self._bytes += bytes_before + sum(applied)
-            if (same_code := self._same_code) is not None:
+            if (same_code := self.same_code) is not None:
                 # Without the first entry, an empty member gets a snapshot even after an undetected change.
                 covered = min(since, applied_index)
                 self._withhold(max(same_code.start - 1, 1) if covered in same_code else covered)
@@ -286,6 +288,21 @@ class SnapshotWriter:
             return
         if stored is self.raft.snapshots.intact:  # Otherwise, it was replaced meanwhile.
             self._on_missing(stored.snapshot.index)
+
+    async def write_now(self) -> StoredSnapshot:
+        """Return a durable snapshot of the applied state. Raises `StorageError`."""
+        index = self.raft.applied_index
+        await self.check_file()
+        await self.until_written()
+        self.take()
+        await self.until_written()
+        if self.newest is None or self.newest.snapshot.index < index:
+            raise StorageError("cannot write a snapshot now: see the member's log output")
+        return self.newest
+
+    async def until_written(self) -> None:
+        while self.writing:  # noqa: ASYNC110 - the ready loop is stopped during shutdown
+            await asyncio.sleep(_WRITTEN_POLL_SECONDS)
 
     def check_data(self, stored: StoredSnapshot) -> None:
         """Begin to read a snapshot that the start has not read, and replace it if it is damaged."""
@@ -524,7 +541,7 @@ class SnapshotWriter:
         """Handle a received snapshot that has replaced log and state."""
         self._entries = self._bytes = 0
         self._set_newest(stored)
-        if self._same_code is not None:
+        if self.same_code is not None:
             self._withhold(stored.snapshot.index)  # After a repair, the log still has the covered entries.
         if self.storage is not None and self._pruning is None:
             self._pruning = self._loop.create_task(self._prune(self.storage))

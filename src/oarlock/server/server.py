@@ -21,6 +21,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from oarlock.errors import UsageError
+from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.pages import StatusPages
 from oarlock.node.instance import MemberInstance
@@ -30,6 +31,7 @@ from oarlock.raft import Config, Member
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Limits as GrpcLimits
 from oarlock.rpc.grpc import Server as GrpcServer
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.metrics import Histogram
 from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.runtime import Runtime
@@ -212,6 +214,9 @@ class Server(Application):
         )
         transport.handshaker.unlogged_renewals = settings.unlogged_renewals
         return transport
+
+    def abilities(self, machine: Machine) -> Abilities:
+        return Abilities.of_plain(machine)
 
     def open(self, directory: DataDir | None, parts: AsyncExitStack) -> InstrumentedStore:
         if directory is None:

@@ -7,8 +7,10 @@ Members notice that only when their results differ, which a single member never 
 from __future__ import annotations
 
 import inspect
+import logging
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
@@ -18,6 +20,8 @@ from oarlock.machine.snapshots.chance import is_source_name
 from oarlock.machine.snapshots.contents import Program, globals_of, package_of
 from oarlock.machine.snapshots.reach import Reach, default_factories
 from oarlock.machine.snapshots.uses import called_as, classes_called_in, codes_in, names_in, paths_in
+
+_log = logging.getLogger("oarlock.library")
 
 
 def chance_warnings(adapter: MachineAdapter) -> list[str]:
@@ -96,3 +100,10 @@ def _path_of(value: Any) -> str:
     owner = getattr(value, "__self__", None)
     place = _path_of(owner) if type(owner) is type else value.__module__ or type(owner).__module__
     return f"{place}.{value.__name__}"
+
+
+def warn_of_chance(adapter: MachineAdapter) -> None:
+    """Log the `chance_warnings` of a class."""
+    with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
+        for warning in chance_warnings(adapter):
+            _log.warning("%s", warning)

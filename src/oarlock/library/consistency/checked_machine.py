@@ -41,6 +41,7 @@ from oarlock.machine.snapshots.cursor import Chunks
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, Snapshot
+from oarlock.runtime.abilities import Abilities, Database
 from oarlock.runtime.pacing import with_rests
 from oarlock.storage.archive import Archive
 from oarlock.storage.datadir import DataDir, unusable
@@ -75,8 +76,6 @@ class CheckedMachine:
         captures: Captures a large state in the background, once the member runs.
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
         omissions: What a snapshot would not restore, as of the latest look at the state.
-        unload: If set, it takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.
-        same_code: If set, it limits the entries that followers get: see `oarlock.runtime.snapshot_writer`.
         new_logic: The commands that have changed since the last start, without a declared version.
         has_other_code: Whether anything in the code has changed since the last start.
         warns_of_edits: Whether a changed command is still to be reported. False if a build protects the edit.
@@ -96,11 +95,9 @@ class CheckedMachine:
         self.code = survey.code
         identity = identify_build(build or "", adapter, survey)
         self.gate = BuildGate(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
-        self._dispatcher = Dispatcher(
-            adapter, (lambda index: True) if build is None else self.gate.may_execute
-        )
+        may_execute = (lambda index: True) if build is None else self.gate.may_execute
+        self._dispatcher = Dispatcher(adapter, may_execute)
         self.senders = SenderChecks(adapter, self.code, survey.bodies)
-        self.executor = adapter.executor
         self.files: ChecksumFiles | None = None
         self.archive: Archive | None = None
         self.age_of: Callable[[Command], float | None] = lambda command: None
@@ -108,8 +105,6 @@ class CheckedMachine:
         self._is_suspect = is_suspect
         self.closing = False
         self.captures: LargeCaptures | None = None
-        self.unload: Callable[[], list[Any]] | None = None
-        self.same_code: range | None = None
         self.new_logic: list[str] = []
         self.has_other_code = False
         self.warns_of_edits = not build
@@ -135,9 +130,23 @@ class CheckedMachine:
     def can_snapshot(self) -> bool:
         return self.adapter.can_snapshot
 
-    @property
-    def can_restore(self) -> bool:
-        return self.adapter.can_restore
+    def abilities(self, unload: Callable[[], list[Any]] | None) -> Abilities:
+        """Return what the runtime needs besides this machine, once the data directory is open."""
+        adapter, database = self.adapter, None
+        if adapter.executor is not None:
+            database = Database(
+                executor=adapter.executor,
+                is_fit=self.gate.is_fit_to_lead,
+                senders=self.senders,
+                keeper=adapter.backend.keeper,
+            )
+        return Abilities(
+            gate=self.gate,
+            database=database,
+            can_restore=adapter.can_restore,
+            same_code=self._read_same_code(),
+            unload=unload,
+        )
 
     def at(self, index: int, call: Callable[[], None]) -> None:
         """Schedule a callback for when `index` is applied. The callback is dropped if a snapshot skips it."""
@@ -417,7 +426,7 @@ class CheckedMachine:
                 "member has to apply its log from the beginning: give it a Machine in its initial state"
             )
 
-    def read_same_code(self) -> range:
+    def _read_same_code(self) -> range:
         """Return the latest indexes that this member is known to have applied with its present code."""
         if self._data_dir is None:
             return range(0)

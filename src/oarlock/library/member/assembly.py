@@ -42,6 +42,7 @@ from oarlock.node.parting import STOP_SECONDS
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.node.self_adding import Callers
 from oarlock.raft import Config, Member
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.runtime.runtime import Runtime
@@ -89,7 +90,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     """If set, they protect all peer traffic, and `certificates` protect none of it."""
     tie_breaker: bool = False
     unload: Callable[[], list[Any]] | None = None
-    """See `CheckedMachine.unload`. It is only for a state machine that no application reads directly."""
+    """See `Abilities.unload`. It is only for a state machine that no application reads directly."""
     guesses_address: bool = False
     """Whether the host in the peer URL is only that of the default route, because no argument has one."""
     backups: Backups | None = None
@@ -136,7 +137,6 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         """
         self._warn_if_in_the_clear()
         await warn_if_loopback(self.address)
-        machine.unload = self.unload
         if self.origin.bootstrap_expect:
             allow_at_exit(STOP_SECONDS)
         return await when_released(self.data_dir, lambda: self._start(machine, parts, metrics, describe))
@@ -300,8 +300,10 @@ class _Embedded(Application):
             self._machine.archive = archive
         path = None if directory is None else str(directory.path)
         self._machine.adapter.backend.open(path, is_new=self._is_new)
-        self._machine.same_code = self._machine.read_same_code()
         return self._machine
+
+    def abilities(self, machine: Machine) -> Abilities:
+        return self._machine.abilities(unload=self._assembly.unload)
 
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
         self._check_identity(runtime)

@@ -22,6 +22,7 @@ from oarlock.library.member.features import Features, Restored
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.listener import RemoteService
 from oarlock.library.member.safeguards import Safeguards
+from oarlock.library.member.tasks import Tasks
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Command, MachineAdapter
 from oarlock.runtime.peer_table import PeerTable
@@ -44,10 +45,11 @@ class Components:
         cpu_time: The clock that measures what the checksums of the state cost.
 
     Attributes:
-        rollout, frontend, safeguards, builds: Exist once `start` has been called.
+        tasks, rollout, frontend, safeguards, builds: Exist once `start` has been called.
         service: Exists once `start` has returned, if the member accepts remote clients.
     """
 
+    tasks: Tasks
     rollout: Rollout
     frontend: Frontend
     safeguards: Safeguards
@@ -105,6 +107,7 @@ class Components:
             IncompatibleCode: The replay has failed.
         """
         self._runtime, machine, adapter = runtime, self.machine, self.machine.adapter
+        self.tasks = tasks = Tasks(runtime, parts)
         machine.age_of = partial(_age_of, runtime)
         machine.captures = LargeCaptures(runtime, adapter, may_fork=self._may_fork, cpu_time=self._cpu_time)
         parts.push_async_callback(machine.captures.close)
@@ -143,18 +146,18 @@ class Components:
         )
         self.builds = builds = Deployment(machine, frontend, table, rollout, safeguards.repair)
         # The runtime is older than everything above, so it cannot get these two as arguments.
-        runtime.machine_status = partial(self._status, runtime)
+        runtime.reporter.machine_status = partial(self._status, runtime)
         runtime.is_watched = frontend.is_watched
 
-        safeguards.spawn(parts, table.run)
-        await safeguards.start(parts, admin_handlers, builds.stand_by_without_state)
-        safeguards.spawn(parts, builds.run)
-        safeguards.spawn(parts, frontend.prepare)
-        safeguards.spawn(parts, frontend.waits.run)
-        safeguards.spawn(parts, frontend.disk_limit.run)
+        tasks.spawn(table.run)
+        await safeguards.start(parts, tasks, admin_handlers, builds.stand_by_without_state)
+        tasks.spawn(builds.run)
+        tasks.spawn(frontend.prepare)
+        tasks.spawn(frontend.waits.run)
+        tasks.spawn(frontend.disk_limit.run)
         if self._serving is not None:
             self.service = RemoteService(frontend, self._serving, admin, self._data_dir)
-            safeguards.spawn(parts, self.service.run)
+            tasks.spawn(self.service.run)
 
     def _status(self, runtime: Runtime) -> MachineStatus:
         name, seconds = ("", 0.0) if runtime.sequencer is None else runtime.sequencer.long_command()

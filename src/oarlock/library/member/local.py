@@ -189,9 +189,9 @@ class LocalAccess(MemberAccess):
             self.feed = CommandFeed(self.frontend.reads)
             parts.callback(self.feed.stop)
             self._reachability = Reachability(runtime)
-            components.safeguards.spawn(parts, self._reachability.run)
+            components.tasks.spawn(self._reachability.run)
             if isinstance(self._machine.backend.machine, NoState):
-                components.safeguards.spawn(parts, partial(stop_if_cluster_has_state, runtime))
+                components.tasks.spawn(partial(stop_if_cluster_has_state, runtime))
             if components.service is not None:
                 await components.service.listen(parts)
             parts.push_async_callback(components.builds.before_stop)
@@ -201,7 +201,7 @@ class LocalAccess(MemberAccess):
                     runtime, components.machine, self._assembly.backups, self._assembly.origin, take
                 )
                 components.backup_status = schedule.status
-                components.safeguards.spawn(parts, schedule.run)
+                components.tasks.spawn(schedule.run)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime = runtime
             self._parts = parts.pop_all()
@@ -400,7 +400,7 @@ class LocalAccess(MemberAccess):
                 await self._row_check.run(timeout / 2)  # A snapshot may be copied as a backup, too.
                 self._check_own_state()
                 if backup is None:
-                    return await self._components.safeguards.snapshot()
+                    return await self._components.safeguards.snapshots.write_now()
                 checked = self._components.machine
                 return await back_up(runtime, self._machine, checked.snapshots, backup, checked.captures)
         except TimeoutError:

@@ -88,8 +88,8 @@ class RowCheck:
             return False
         tables = ", ".join(key[1:] for key in own if own[key] != theirs[0][key])
         names = " and ".join(sorted(member_name(runtime.raft, each) for each in self._answers))
-        if self._machine.keeper is not None:
-            self._machine.keeper.doubt()
+        if self._machine.adapter.backend.keeper is not None:
+            self._machine.adapter.backend.keeper.doubt()
         raise StorageError(
             f"this member's rows in {tables} differ from those on {names}, so its disk may be damaged: take "
             "the backup on another member, and restart this one, which repairs it"

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from oarlock.errors import IncompatibleCode, OarlockError, Stopped, StorageError
 from oarlock.host.timeouts import wait_for
-from oarlock.library.consistency.chance_in_commands import chance_warnings
+from oarlock.library.consistency.chance_in_commands import warn_of_chance
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.code_rules import Obstacle, obstacle_of
 from oarlock.library.consistency.deployment_watch import DeploymentWatch
@@ -23,13 +23,12 @@ from oarlock.library.in_thread import in_thread
 from oarlock.library.member.abandoned_jobs import AbandonedJobs
 from oarlock.library.member.admin_requests import serve_requests
 from oarlock.library.member.causes import decode_cause, encode_cause
+from oarlock.library.member.databases_of_0_7 import conversion_warning, until_converted
 from oarlock.library.member.features import Features
-from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
+from oarlock.library.member.snapshot_timing import SnapshotTiming
 from oarlock.library.member.sqlite_versions import SqliteVersions
-from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
+from oarlock.library.member.tasks import Tasks
 from oarlock.machine.executed.entries import Diverged
-from oarlock.machine.levels import Since
-from oarlock.machine.snapshots.advice import NEEDS_UPGRADE
 from oarlock.raft import NodeId
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.runtime import Runtime
@@ -38,17 +37,11 @@ from oarlock.runtime.status import MachineStatus
 _log = logging.getLogger("oarlock.library")
 
 _MAINTENANCE_SECONDS = 2.0
-PAUSE_SECONDS = 0.5
-"""A small state gets a snapshot once it has been unchanged for this long, if its budget allows that."""
 PEER_SECONDS = 3.0
 """How long a starting member with changed code waits for a leader, or for a peer whose state it can take."""
 _FETCH_SECONDS = 30.0
 """How long it then waits for that peer to offer a snapshot."""
 _POLL_SECONDS = 0.05
-_RUNS_EVERYWHERE = (
-    "this cluster still runs each command on every member, as Oarlock 0.7 does, so commands must be "
-    "deterministic. Once all members run this release, call `upgrade()` or run `oarlock replica upgrade`"
-)
 
 
 class Safeguards:
@@ -60,7 +53,7 @@ class Safeguards:
         trusted, holding, cpu_time: See `ReplicaCheck`.
 
     Attributes:
-        tasks: The background tasks that `spawn` has started.
+        snapshots: Decides when to write a snapshot, for which it asks the checks.
     """
 
     def __init__(
@@ -82,8 +75,6 @@ class Safeguards:
         self.repair = Repair(runtime, machine, data_dir, self._deployment)
         self._quarantined: tuple[str, ...] = ()
         self._data_dir = data_dir
-        self.tasks: list[asyncio.Task[None]] = []
-        self._features = features
         self._rollout = rollout
         self._peers = peers
         self._sqlite_versions = SqliteVersions(runtime, machine)
@@ -98,12 +89,16 @@ class Safeguards:
             holding=holding,
             cpu_time=cpu_time,
         )
+        self.snapshots = SnapshotTiming(
+            runtime, machine, data_dir, features=features, peers=peers, check=self._check
+        )
         features.have_agreed_since = self._check.have_agreed_since
         machine.adapter.causes.encode, machine.adapter.causes.decode = encode_cause, decode_cause
 
     async def start(
         self,
         parts: AsyncExitStack,
+        tasks: Tasks,
         admin_handlers: Mapping[str, Callable[[], Awaitable[int]]],
         stand_by: Callable[[], None],
     ) -> None:
@@ -117,56 +112,30 @@ class Safeguards:
         Raises:
             IncompatibleCode: The replay has failed.
         """
-        runtime = self._runtime
+        runtime, machine, snapshots = self._runtime, self._machine, self.snapshots
+        is_database = machine.adapter.executor is not None
         if why := self._machine.adapter.backend.no_snapshots:
             _log.warning("%s has no snapshots, because %s", self._machine.adapter.commands.label, why)
-        if self._machine.executor is None:
-            self._warn_of_chance()
-        self.spawn(parts, self._take_peer_states)
+        if not is_database:
+            warn_of_chance(machine.adapter)
+        tasks.spawn(self._take_peer_states)
         with suppress(Stopped):  # The runtime's `failed` or `removed` tells the application why.
             await self._replay(stand_by)
         if isinstance(runtime.halted, IncompatibleCode):
             raise refusal_of(runtime.halted, self._machine.adapter)
         await self._deployment.load()
         parts.push_async_callback(self._deployment.save)
-        tasks = [self._rollout.run, self._check.run, self.repair.serve, self._upgrade_when_needed]
-        if self._machine.executor is not None:
-            tasks.append(self._until_statements)
+        for task in (self._rollout.run, self._check.run, self.repair.serve, snapshots.upgrade_when_needed):
+            tasks.spawn(task)
+        if is_database:
+            tasks.spawn(partial(until_converted, runtime, machine, snapshots, has_disk=bool(self._data_dir)))
         if self._data_dir is not None:
-            tasks += [
-                self._maintain,
-                self._snapshot_in_pauses,
-                partial(serve_requests, self._data_dir, {**admin_handlers, "omissions": self._omissions}),
-            ]
-        for task in tasks:
-            self.spawn(parts, task)
+            tasks.spawn(self._maintain)
+            tasks.spawn(snapshots.write_in_pauses)
+            handlers = {**admin_handlers, "omissions": self._omissions}
+            tasks.spawn(partial(serve_requests, self._data_dir, handlers))
         runtime.snapshot_at_close = self._data_dir is not None and self._machine.can_snapshot
-        parts.callback(self.prepare_close)
-
-    def _warn_of_chance(self) -> None:
-        with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
-            for warning in chance_warnings(self._machine.adapter):
-                _log.warning("%s", warning)
-
-    async def _until_statements(self) -> None:  # compat-level: 4
-        """Warn while every member runs the commands of a database. Then leave their entries behind."""
-        runtime, adapter = self._runtime, self._machine.adapter
-        with suppress(Stopped):
-            await runtime.until(lambda: adapter.extensions.level >= Since.BUILT_INS)
-            if not adapter.logs_statements:
-                _log.warning("%s", _RUNS_EVERYWHERE)
-                self._machine.note_level()
-                self._warn_of_chance()
-            while not adapter.logs_statements or (self._data_dir and self._covered() < adapter.converted_at):
-                await asyncio.sleep(PAUSE_SECONDS)
-                if adapter.logs_statements and self._data_dir and self._may_snapshot():
-                    with suppress(StorageError):  # The runtime has logged the error.
-                        await runtime.write_snapshot()
-
-    def _covered(self) -> int:
-        """Return the index of the newest snapshot, or 0."""
-        newest = self._runtime.raft.snapshots.newest
-        return 0 if newest is None else newest.snapshot.index
+        parts.callback(snapshots.prepare_close)
 
     async def _replay(self, stand_by: Callable[[], None]) -> None:
         """Apply what is known to be committed. If that fails, wait for a running peer's state."""
@@ -227,101 +196,6 @@ class Safeguards:
             return False
         return True
 
-    def _may_snapshot(self) -> bool:
-        """Whether an optional snapshot is useful. One that the majority cannot read hinders a rollback."""
-        adapter = self._machine.adapter
-        if not self._machine.gate.may_snapshot:
-            return False
-        return adapter.snapshots_enabled and not (adapter.backend.provisional or adapter.backend.awaits_peers)
-
-    async def _snapshot_in_pauses(self) -> None:
-        """Write a snapshot of a small state when writes pause, and of any state that has shrunk."""
-        runtime, adapter, seen = self._runtime, self._machine.adapter, 0
-        budget = SnapshotBudget(runtime)
-        shrinking = ShrinkWatch(runtime, adapter, budget)
-        while True:
-            await asyncio.sleep(PAUSE_SECONDS)
-            newest, before, seen = runtime.raft.snapshots.newest, seen, adapter.changed_at
-            if seen != before:
-                budget.note_change()
-            covered = 0 if newest is None else newest.snapshot.index
-            changed = any(
-                index > covered and not name.startswith(BUILT_IN) for name, index in adapter.last_run.items()
-            )
-            # A snapshot of 0.2 has no types, which protect it from a later class.
-            changed |= adapter.last_run.get(ENABLE, 0) > covered > 0
-            sound = self._machine.is_verified and self._check.trusted.is_set() and self._peers.known
-            may_snapshot, is_pause = sound and self._may_snapshot(), seen == before == self._check.restorable
-            if changed and is_pause and may_snapshot and budget.allows_snapshot():
-                self._check.restorable = 0  # A failed attempt is not repeated until the state changes.
-                with suppress(StorageError, Stopped):  # The runtime has logged the error.
-                    budget.spend((await runtime.write_snapshot()).size)
-            await shrinking.check(may_snapshot)
-
-    def prepare_close(self) -> None:
-        """Decide what the next start will need. Call this before the runtime closes."""
-        runtime, adapter, keeper = self._runtime, self._machine.adapter, self._machine.keeper
-        self._machine.closing = True
-        runtime.snapshot_at_close &= self._may_snapshot()
-        if adapter.logs_statements and self._covered() >= adapter.converted_at:
-            return  # Any code can replay this log, and the checksums would copy the whole database.
-        if keeper is not None:  # compat-level: 4, at which even an entry without effect depends on the code
-            keeper.changed_at = adapter.applied_index
-        if self._data_dir is not None and not runtime.failed.done():
-            self._check.record_last()
-
-    def spawn(self, parts: AsyncExitStack, task: Callable[[], Awaitable[None]]) -> None:
-        """Run a background task until the exit stack is closed. If the task fails, the member stops."""
-        self.tasks.append(asyncio.create_task(self._run(task)))
-        parts.push_async_callback(_cancel, self.tasks[-1])
-
-    async def _run(self, task: Callable[[], Awaitable[None]]) -> None:
-        try:
-            await task()
-        except Exception as error:  # Without its checks, the member could diverge silently.
-            self._runtime.fail(error)
-
-    async def snapshot(self) -> int:
-        """Write a snapshot, and return its index. Raises `StorageError`."""
-        level = self._machine.adapter.extensions.level
-        self._runtime.retry_snapshots()  # The caller may have removed the cause of the last failure.
-        try:
-            return (await self._runtime.write_snapshot()).snapshot.index
-        except StorageError:
-            if await self._upgrade_for_snapshots(since=level):
-                return await self.snapshot()
-            if problem := self._machine.snapshot_problem:
-                raise StorageError(f"cannot write a snapshot: {problem}") from None
-            raise
-
-    async def _upgrade_when_needed(self) -> None:  # compat-level: 3
-        extensions = self._machine.adapter.extensions
-        while True:
-            level = extensions.level  # If another member raises it meanwhile, this one has to retry, too.
-            await self._upgrade_for_snapshots(since=level)
-            parts = self._machine.adapter.commands.original_parts
-            if level < Since.CURRENT_PARTS and parts is not None and parts.replaced():
-                # A member that loads a later snapshot would acknowledge commands that the others lose.
-                with suppress(OarlockError):
-                    await self._features.enable(Since.CURRENT_PARTS, PEER_SECONDS)
-            await asyncio.sleep(_MAINTENANCE_SECONDS)
-            if level < Since.EXACT_STATES <= extensions.level:
-                self._runtime.retry_snapshots()
-
-    async def _upgrade_for_snapshots(self, since: int) -> bool:
-        """Raise the feature level if the state can have no snapshot at this one. Return whether it did."""
-        machine = self._machine
-        problems = [
-            machine.snapshot_problem,
-            *(machine.omissions if machine.adapter.backend.is_derived else ()),
-        ]
-        if since < Since.EXACT_STATES and any(NEEDS_UPGRADE in each for each in problems):
-            with suppress(OarlockError):  # The problem stays reported, and this is tried again.
-                if not await self._features.enable(Since.EXACT_STATES, PEER_SECONDS):
-                    self._runtime.retry_snapshots()
-                    return True
-        return False
-
     async def _omissions(self) -> int:
         """Raise `StorageError` with what snapshots omit, for the command line."""
         if self._machine.omissions:
@@ -331,7 +205,7 @@ class Safeguards:
     async def _maintain(self) -> None:
         while True:
             self._machine.note(self._machine.omissions)
-            await in_thread(self._maintain_files, self._covered())
+            await in_thread(self._maintain_files, self.snapshots.covered())
             await asyncio.sleep(_MAINTENANCE_SECONDS)
 
     def _maintain_files(self, covered: int) -> None:
@@ -350,8 +224,7 @@ class Safeguards:
                 f"{failure}. Nothing has changed: deploy a corrected upgrade, or correct the rows and "
                 "call `upgrade()`"
             )
-        if machine.executor is not None and Since.BUILT_INS <= machine.extensions.level < Since.STATEMENTS:
-            problems.append(_RUNS_EVERYWHERE)
+        problems.append(conversion_warning(machine))
         return MachineStatus(
             version=machine.version,
             code_version=machine.code_version,
@@ -364,8 +237,3 @@ class Safeguards:
             warnings=(*self._machine.findings(), *filter(None, problems)),
             level=machine.extensions.level,
         )
-
-
-async def _cancel(task: asyncio.Task[None]) -> None:
-    task.cancel()
-    await asyncio.wait([task])

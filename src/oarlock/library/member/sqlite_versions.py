@@ -9,8 +9,8 @@ from __future__ import annotations
 import logging
 
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.consistency.peer_code import CodeReport
 from oarlock.library.consistency.replay_check import warn_of_other_sqlite
+from oarlock.library.consistency.sender_checks import CodeReport
 from oarlock.monitoring.sqlite_findings import MIXED_SQLITE, STOP_ALL
 from oarlock.raft import NodeId
 from oarlock.runtime.leader_changes import member_name
@@ -66,7 +66,11 @@ class SqliteVersions:
             judged = max(judged, replay.last)
         if (earlier or backend.snapshot_engine or backend.engine) == backend.engine:
             return
-        if machine.adapter.logs_statements and machine.keeper and machine.keeper.changed_at > judged:
+        if (
+            not machine.adapter.execution.replay_runs_code
+            and backend.keeper
+            and backend.keeper.changed_at > judged
+        ):
             warn_of_other_sqlite(judged + 1, machine.applied_index, backend.engine)
 
 

@@ -6,7 +6,7 @@ from typing import Protocol
 
 
 class Keeper(Protocol):
-    """The optional attribute `keeper` of a state machine whose state is a file.
+    """Keeps a state that is a file from one start to the next.
 
     A snapshot's *name* is a text that differs for any other snapshot, member or cluster.
 

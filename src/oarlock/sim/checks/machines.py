@@ -11,6 +11,7 @@ If two members diverge, the report names the first command after which they diff
 from __future__ import annotations
 
 import hashlib
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -22,6 +23,7 @@ from msgspec.structs import replace
 from oarlock.machine import Capture, CaptureFailed, Command, InThread, Machine, MachineAdapter, TakesLong
 from oarlock.machine.executed.entries import EXECUTED_PREFIX, FRAGMENT_PREFIX, decode_executed
 from oarlock.machine.values.calls import Call
+from oarlock.runtime.abilities import Abilities
 
 if TYPE_CHECKING:
     from oarlock.server.kv import Store
@@ -47,7 +49,14 @@ class _FirstResult(NamedTuple):
     value: Any
 
 
-class AdapterWrapper:
+class WithAbilities(ABC):
+    """The base of a machine that offers the runtime more than `Machine`."""
+
+    @abstractmethod
+    def abilities(self) -> Abilities: ...
+
+
+class AdapterWrapper(WithAbilities):
     """The base of a machine that wraps an adapter, and whose state is compared like that of a bare one."""
 
     adapter: MachineAdapter
@@ -136,9 +145,6 @@ class ObservedMachine:
         self, machine: Machine, name: str, checker: MachineChecker, on_applied: Callable[[int], None]
     ) -> None:
         self.machine = machine
-        self.gate = getattr(machine, "gate", None)
-        self.executor = getattr(machine, "executor", None)
-        self.keeper = getattr(machine, "keeper", None)
         self._name = name
         self._checker = checker
         self._on_applied = on_applied

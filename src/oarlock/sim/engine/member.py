@@ -31,9 +31,11 @@ from oarlock.node.rules import LossCause, State
 from oarlock.node.self_adding import Callers
 from oarlock.node.suspect_data import SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Member, NodeId
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits
 from oarlock.runtime.status import Status
+from oarlock.sim.checks.machines import WithAbilities
 from oarlock.sim.engine.context import CLUSTER_ID, SimContext
 from oarlock.sim.engine.disk import BitFlip, Disk, DiskWorker
 from oarlock.sim.engine.loop import ProcessKilled, ProcessLoop
@@ -138,6 +140,7 @@ class SimMember(Application):
         self._errors_before = 0
         self._rotten_before: list[BitFlip] = []
         self._had_kept_copy = False
+        self._abilities: Abilities
         self._clock_rate = 1.0
 
     @property
@@ -513,11 +516,17 @@ class SimMember(Application):
             self._store = cast("Store", machine)
         else:
             machine = self._setting.make_machine(self.directory if directory is None else directory.kv_dir)
-        keeper = getattr(machine, "keeper", None)
+        self._abilities = (
+            machine.abilities() if isinstance(machine, WithAbilities) else Abilities.of_plain(machine)
+        )
+        keeper = self._abilities.database and self._abilities.database.keeper
         self._had_kept_copy = keeper is not None and keeper.has_copy
         self.machine = watched = self.observer.watch(self, machine)
         parts.callback(self._close_machine)
         return watched
+
+    def abilities(self, machine: Machine) -> Abilities:
+        return self._abilities
 
     def _close_machine(self) -> None:
         if self.machine is not None:

@@ -19,6 +19,7 @@ from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.executed.entries import Diverged, Executed
 from oarlock.machine.executed.executor import Batch, Executor, as_logged
 from oarlock.machine.levels import LEVEL
+from oarlock.machine.values.calls import Call
 from oarlock.sim.machine_tests.canonical_form import show
 from oarlock.sim.machine_tests.execution_history import ROW_ORDER, ExecutionHistory, Finding, name_of
 from oarlock.sim.machine_tests.fake_environment import FakeEnvironment
@@ -39,6 +40,16 @@ class SeededExecutor(Executor):
     def execute(self, *arguments: Any, **options: Any) -> Batch:
         with self._environment.own_random_numbers():
             return super().execute(*arguments, **options)
+
+
+class AnySender:
+    """The `SenderGuard` of replicas that do not announce their classes."""
+
+    def check_sender(self, member: int, call: Call) -> None:
+        pass
+
+    def misreading(self, member: int, name: str, result: bytes) -> str:
+        return ""
 
 
 def database_of(adapter: MachineAdapter) -> SqliteBackend | None:

@@ -11,6 +11,7 @@ import sys
 import traceback
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -25,8 +26,11 @@ from oarlock.machine.declare import queries_of
 from oarlock.machine.encoding.round_trip import changed_type
 from oarlock.machine.executed.entries import Diverged
 from oarlock.machine.levels import INITIAL_LEVEL
+from oarlock.runtime.abilities import Abilities, Database
+from oarlock.sim.checks.machines import WithAbilities
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
 from oarlock.sim.machine_tests.databases import (
+    AnySender,
     SeededExecutor,
     apply_schema,
     database_of,
@@ -68,7 +72,7 @@ def failure_of_check(check: Check, adapter: MachineAdapter, machine: object) -> 
         return wrong
 
 
-class ReplicaUnderTest:
+class ReplicaUnderTest(WithAbilities):
     """One simulated replica of a user's state machine, which is compared with the other replicas.
 
     Args:
@@ -119,6 +123,13 @@ class ReplicaUnderTest:
             apply_schema(self.adapter, schema)
             self.adapter.executor = SeededExecutor(self.adapter, database.statement_log, self.environment)
         self.executor = self.adapter.executor
+
+    def abilities(self) -> Abilities:
+        plain = Abilities.of_plain(self)
+        if self.executor is None:
+            return plain
+        database = Database(executor=self.executor, is_fit=lambda: True, senders=AnySender(), keeper=None)
+        return replace(plain, database=database)
 
     @property
     def name(self) -> str:

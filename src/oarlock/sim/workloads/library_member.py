@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
@@ -16,6 +17,7 @@ from oarlock.library.member.features import Restored
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Capture, Command, MachineAdapter
 from oarlock.node.source import SOURCE, read_source
+from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.machines import AdapterWrapper
 from oarlock.sim.engine.loop import ProcessLoop
@@ -54,7 +56,7 @@ class LibraryMember(AdapterWrapper):
         self.runtime: Runtime | None = None
         self.components = Components(adapter, None, build=build, serving=serving, cpu_time=lambda: 0.0)
         self._machine = self.components.machine
-        self.gate, self.executor = self._machine.gate, adapter.executor
+        self.gate = self._machine.gate
         self._on_install = on_install
 
     @property
@@ -72,10 +74,14 @@ class LibraryMember(AdapterWrapper):
             await asyncio.Event().wait()
         except asyncio.CancelledError:
             # The exit stack would wait for the tasks, and the process may be killed meanwhile.
-            for task in components.safeguards.tasks:
+            for task in components.tasks.running:
                 task.cancel()
             if components.service is not None:
                 components.service.close()
+
+    def abilities(self) -> Abilities:
+        # Without a data directory, a member has no record of its earlier code.
+        return replace(self._machine.abilities(unload=None), same_code=None)
 
     # ---- Machine
 

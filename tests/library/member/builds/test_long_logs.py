@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import oarlock
-from oarlock.library.member import safeguards
+from oarlock.library.member import snapshot_timing
 from oarlock.library.member.admin_requests import send_request
 from oarlock.library.member.builds.deployment import Deployment
 from oarlock.library.member.features import Features
@@ -52,7 +52,7 @@ ExtendedTill.__name__ = "Till"  # Its replay has to write the same rows.
 def little_memory(monkeypatch):
     monkeypatch.setattr(entry_cache, "BYTES_KEPT", 500)
     monkeypatch.setattr(applier, "_HELD_BYTES_MAX", 100 * SALES)
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)  # A snapshot in a pause would cover the log.
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)  # A snapshot in a pause would cover the log.
 
 
 @pytest.fixture(autouse=True)

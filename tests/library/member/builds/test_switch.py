@@ -11,7 +11,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Dict
 from oarlock.library.consistency.build_gate import BuildGate
-from oarlock.library.member import safeguards
+from oarlock.library.member import snapshot_timing
 from oarlock.library.member.builds import deployment
 from oarlock.library.member.builds.rehearsal import Rehearsal
 from oarlock.library.member.builds.switch import Switch
@@ -84,7 +84,7 @@ class Doubling(Euros):
 
 @pytest.fixture(autouse=True)
 def no_snapshots_in_pauses(monkeypatch):
-    monkeypatch.setattr(safeguards, "PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
 
 
 async def pay(replica: Any, euros: int = 1) -> float:

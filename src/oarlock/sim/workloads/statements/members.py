@@ -64,7 +64,7 @@ class LedgerMember(BuildMember):
         """Stop as a member with a data directory does, which the components lack here."""
         if self.runtime is not None:
             self.runtime.snapshot_at_close = True
-            self.components.safeguards.prepare_close()
+            self.components.safeguards.snapshots.prepare_close()
 
     def digest(self) -> bytes | None:
         adapter, store = self.adapter, self._backend.store

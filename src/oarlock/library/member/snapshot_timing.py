@@ -1,0 +1,129 @@
+"""`SnapshotTiming`: decides when a member writes a snapshot that the size of its log does not ask for."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+
+from oarlock.errors import OarlockError, Stopped, StorageError
+from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.consistency.replica_check import ReplicaCheck
+from oarlock.library.member.features import Features
+from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
+from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
+from oarlock.machine.levels import Since
+from oarlock.machine.snapshots.advice import NEEDS_UPGRADE
+from oarlock.runtime.runtime import Runtime
+
+PAUSE_SECONDS = 0.5
+"""A small state gets a snapshot once it has been unchanged for this long, if its budget allows that."""
+_UPGRADE_SECONDS, _ENABLE_SECONDS = 2.0, 3.0
+"""How often a member checks whether its snapshots need a higher feature level, and how long it asks."""
+
+
+class SnapshotTiming:
+    """Writes one member's snapshots in pauses, on request and at its stop."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        machine: CheckedMachine,
+        data_dir: Path | None,
+        *,
+        features: Features,
+        peers: PeerCode,
+        check: ReplicaCheck,
+    ) -> None:
+        self._runtime, self._machine, self._data_dir = runtime, machine, data_dir
+        self._features, self._peers, self._check = features, peers, check
+
+    def covered(self) -> int:
+        """Return the index of the newest snapshot, or 0."""
+        newest = self._runtime.raft.snapshots.newest
+        return 0 if newest is None else newest.snapshot.index
+
+    def may_snapshot(self) -> bool:
+        """Whether an optional snapshot is useful. One that the majority cannot read hinders a rollback."""
+        adapter = self._machine.adapter
+        if not self._machine.gate.may_snapshot:
+            return False
+        return adapter.snapshots_enabled and not (adapter.backend.provisional or adapter.backend.awaits_peers)
+
+    async def write_in_pauses(self) -> None:
+        """Write a snapshot of a small state when writes pause, and of any state that has shrunk."""
+        runtime, adapter, seen = self._runtime, self._machine.adapter, 0
+        budget = SnapshotBudget(runtime)
+        shrinking = ShrinkWatch(runtime, adapter, budget)
+        while True:
+            await asyncio.sleep(PAUSE_SECONDS)
+            newest, before, seen = runtime.raft.snapshots.newest, seen, adapter.changed_at
+            if seen != before:
+                budget.note_change()
+            covered = 0 if newest is None else newest.snapshot.index
+            changed = any(
+                index > covered and not name.startswith(BUILT_IN) for name, index in adapter.last_run.items()
+            )
+            # A snapshot of 0.2 has no types, which protect it from a later class.
+            changed |= adapter.last_run.get(ENABLE, 0) > covered > 0
+            sound = self._machine.is_verified and self._check.trusted.is_set() and self._peers.known
+            may_snapshot, is_pause = sound and self.may_snapshot(), seen == before == self._check.restorable
+            if changed and is_pause and may_snapshot and budget.allows_snapshot():
+                self._check.restorable = 0  # A failed attempt is not repeated until the state changes.
+                with suppress(StorageError, Stopped):  # The runtime has logged the error.
+                    budget.spend((await runtime.write_snapshot()).size)
+            await shrinking.check(may_snapshot)
+
+    def prepare_close(self) -> None:
+        """Decide what the next start will need. Call this before the runtime closes."""
+        runtime, adapter, keeper = self._runtime, self._machine.adapter, self._machine.adapter.backend.keeper
+        execution, self._machine.closing = adapter.execution, True
+        runtime.snapshot_at_close &= self.may_snapshot()
+        if not execution.replay_runs_code and self.covered() >= execution.code_needed_until:
+            return  # Any code can replay this log, and the checksums would copy the whole database.
+        if keeper is not None:  # compat-level: 4, at which even an entry without effect depends on the code
+            keeper.changed_at = adapter.applied_index
+        if self._data_dir is not None and not runtime.failed.done():
+            self._check.record_last()
+
+    async def write_now(self) -> int:
+        """Write a snapshot, and return its index. Raises `StorageError`."""
+        level = self._machine.adapter.extensions.level
+        self._runtime.retry_snapshots()  # The caller may have removed the cause of the last failure.
+        try:
+            return (await self._runtime.write_snapshot()).snapshot.index
+        except StorageError:
+            if await self._upgrade_for_snapshots(since=level):
+                return await self.write_now()
+            if problem := self._machine.snapshot_problem:
+                raise StorageError(f"cannot write a snapshot: {problem}") from None
+            raise
+
+    async def upgrade_when_needed(self) -> None:  # compat-level: 3
+        extensions = self._machine.adapter.extensions
+        while True:
+            level = extensions.level  # If another member raises it meanwhile, this one has to retry, too.
+            await self._upgrade_for_snapshots(since=level)
+            parts = self._machine.adapter.commands.original_parts
+            if level < Since.CURRENT_PARTS and parts is not None and parts.replaced():
+                # A member that loads a later snapshot would acknowledge commands that the others lose.
+                with suppress(OarlockError):
+                    await self._features.enable(Since.CURRENT_PARTS, _ENABLE_SECONDS)
+            await asyncio.sleep(_UPGRADE_SECONDS)
+            if level < Since.EXACT_STATES <= extensions.level:
+                self._runtime.retry_snapshots()
+
+    async def _upgrade_for_snapshots(self, since: int) -> bool:
+        """Raise the feature level if the state can have no snapshot at this one. Return whether it did."""
+        machine = self._machine
+        problems = [
+            machine.snapshot_problem,
+            *(machine.omissions if machine.adapter.backend.is_derived else ()),
+        ]
+        if since < Since.EXACT_STATES and any(NEEDS_UPGRADE in each for each in problems):
+            with suppress(OarlockError):  # The problem stays reported, and this is tried again.
+                if not await self._features.enable(Since.EXACT_STATES, _ENABLE_SECONDS):
+                    self._runtime.retry_snapshots()
+                    return True
+        return False

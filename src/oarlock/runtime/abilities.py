@@ -1,0 +1,56 @@
+"""`Abilities`: what a state machine offers the runtime beyond `Machine`.
+
+No field has a default, so whoever wraps a state machine has to decide on each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Self
+
+from oarlock.machine import Machine
+from oarlock.machine.backends.keeper import Keeper
+from oarlock.machine.executed.executor import Executor, SenderGuard
+from oarlock.runtime.gate import Gate
+
+
+@dataclass(frozen=True, kw_only=True)
+class Database:
+    """What a leader needs to run the commands of a database.
+
+    Attributes:
+        is_fit: returns whether this member's code may run the cluster's commands.
+        senders: checks the calls of members that have another class.
+        keeper: lets the database outlast a clean stop; None if it is always rebuilt.
+    """
+
+    executor: Executor
+    is_fit: Callable[[], bool]
+    senders: SenderGuard
+    keeper: Keeper | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Abilities:
+    """The optional parts of one state machine.
+
+    Attributes:
+        gate: decides when the member stands by. Only a program's own class has one. Its commands can take any
+            time, and have to keep their order.
+        database: None unless the leader runs the commands.
+        can_restore: whether a snapshot can be loaded, which other code may have written.
+        same_code: limits the entries that followers get: see `oarlock.runtime.snapshot_writer`.
+        unload: takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.
+    """
+
+    gate: Gate | None
+    database: Database | None
+    can_restore: bool
+    same_code: range | None
+    unload: Callable[[], list[Any]] | None
+
+    @classmethod
+    def of_plain(cls, machine: Machine) -> Self:
+        """Describe a state machine that has none."""
+        return cls(gate=None, database=None, can_restore=machine.can_snapshot, same_code=None, unload=None)

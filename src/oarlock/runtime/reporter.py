@@ -1,0 +1,72 @@
+"""`Reporter`: assembles a member's `Status` from its parts, and from the layers above the runtime."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from oarlock.errors import OarlockError
+from oarlock.runtime.ports import Transport
+from oarlock.runtime.ready_loop import ReadyLoop
+from oarlock.runtime.startup import Startup
+from oarlock.runtime.status import Difference, MachineStatus, Status, ended, hexadecimal, member_status
+
+
+class Reporter:
+    """Describes one member.
+
+    Args:
+        failed, removed: see `Runtime`.
+
+    Attributes:
+        machine_status: returns the versions of a user-defined state machine.
+        describe: adds life cycle information.
+    """
+
+    def __init__(
+        self,
+        transport: Transport,
+        clock: Callable[[], float],
+        startup: Startup,
+        failed: asyncio.Future[BaseException],
+        removed: asyncio.Future[str],
+    ) -> None:
+        self._transport, self._clock, self._startup = transport, clock, startup
+        self._failed, self._removed = failed, removed
+        self.machine_status: Callable[[], MachineStatus] | None = None
+        self.describe: Callable[[Status], Status] = lambda status: status
+
+    def status(
+        self,
+        ready_loop: ReadyLoop,
+        cluster_id: int,
+        difference: Difference | None,
+        *,
+        paused: str,
+        is_closed: bool,
+    ) -> Status:
+        """Return how the member sees itself and the others. `paused` is why it refuses requests, or ""."""
+        status = member_status(
+            ready_loop,
+            now=self._clock(),
+            connections=self._transport.peer_status(),
+            removed=self._removed.done(),
+            cluster_id=hexadecimal(cluster_id),
+            difference=difference,
+            starting=self._startup.unfinished(),
+            machine=None if self.machine_status is None else self.machine_status(),
+        )
+        status = self.describe(replace(status, unready=self._startup.health_problem()))
+        if paused:
+            status = replace(status, waiting=paused)
+        failure = "it was closed" if is_closed else self._failure()
+        return ended(status, failure) if failure else status
+
+    def _failure(self) -> str:
+        """Return why the member has failed, or ""."""
+        if not self._failed.done() or self._failed.cancelled():
+            return ""
+        error = self._failed.result()
+        return str(error) if isinstance(error, OarlockError) else f"{type(error).__name__}, see its log"
