@@ -25,13 +25,13 @@ from oarlock.library.access import Decode
 from oarlock.library.connections import why_still_starting
 from oarlock.library.consistency.build_gate import describe
 from oarlock.library.consistency.peer_code import PeerCode
-from oarlock.library.member.builds.router import ELSEWHERE
 from oarlock.library.member.disk_limit import DiskLimit
 from oarlock.library.member.features import Features
 from oarlock.library.member.overload import Overload, refusal, renewals_in
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
 from oarlock.library.member.replies import AwaitedReply, Reply, Ticket
+from oarlock.library.member.routing import Detour
 from oarlock.machine import encode_keep_alive
 from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.encoding.reader import ENCODED_TAG
@@ -142,11 +142,14 @@ class Admission:
         """Send a command on its way, or note its obstacle and return False. Raises if it is refused."""
         router = self._reads.router
         route = 0 if router is None else router.route_of(ticket)
-        if router is not None and route == ELSEWHERE:
+        if router is not None and route is Detour.FORWARD:
             router.forward(ticket)
             return True
-        ticket.obstacle = _STARTING if route is None else self._obstacle(ticket)
-        if route is None or ticket.obstacle or (checked := self._check(ticket)) is None:
+        if isinstance(route, Detour):
+            ticket.obstacle = _STARTING
+            return False
+        ticket.obstacle = self._obstacle(ticket)
+        if ticket.obstacle or (checked := self._check(ticket)) is None:
             return False
         call, entry = checked
         reply: Reply = ticket.reply

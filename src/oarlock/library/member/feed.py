@@ -13,8 +13,8 @@ from functools import partial
 from oarlock.errors import Busy, IncompatibleCode, RequestTimeout
 from oarlock.host.timeouts import wait_for
 from oarlock.library.applied_commands import CommandBatch, Gap
-from oarlock.library.member.builds.router import Router
 from oarlock.library.member.reads import Reads
+from oarlock.library.member.routing import Routing
 from oarlock.machine.executed.entries import Diverged
 from oarlock.machine.recent_commands import RecentCommands
 
@@ -56,7 +56,7 @@ class CommandFeed:
             return await wait_for(router.read(here, partial(self._next_gap, router, after), timeout), timeout)
         return CommandBatch()
 
-    async def _next_gap(self, router: Router, after: int, timeout: float) -> CommandBatch:
+    async def _next_gap(self, router: Routing, after: int, timeout: float) -> CommandBatch:
         """Tell a listener whenever another build has run commands, which this one might misread."""
         epoch = self._machine.extensions.epoch.number
         await asyncio.sleep(self._gap_at + _GAP_SECONDS - self._loop.time())

@@ -14,12 +14,12 @@ from oarlock.library.access import QueryCall
 from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.exactly_once import retrying
 from oarlock.library.member.admission import Admission
-from oarlock.library.member.builds.router import Router
 from oarlock.library.member.disk_limit import DiskLimit
 from oarlock.library.member.features import Features
 from oarlock.library.member.proposer import Proposer
 from oarlock.library.member.reads import Reads
 from oarlock.library.member.replies import AwaitedReply, Ticket
+from oarlock.library.member.routing import Routing
 from oarlock.library.member.waits import Waits
 from oarlock.library.remote.interface import interface_checksum
 from oarlock.machine import MachineAdapter, encode_query, prepare_query
@@ -143,7 +143,7 @@ class Frontend:
         return await self.reads.read_current(run, timeout, max_staleness, deadline)
 
     async def _forward_query(
-        self, router: Router, question: QueryCall, max_staleness: float, timeout: float
+        self, router: Routing, question: QueryCall, max_staleness: float, timeout: float
     ) -> Any:
         call = encode_query(
             question.machine, question.method, question.args, question.kwargs, prefix=question.prefix

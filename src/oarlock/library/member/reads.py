@@ -21,7 +21,7 @@ from oarlock.host.timeouts import wait_for
 from oarlock.library.changes import StateChange, change_since
 from oarlock.library.connections import connection_problem, disconnected_peers
 from oarlock.library.consistency.code_rules import obstacle_of
-from oarlock.library.member.builds.router import Router
+from oarlock.library.member.routing import Routing
 from oarlock.library.member.slow_queries import SlowQueries
 from oarlock.library.methods import Methods, PreparedQuery
 from oarlock.library.remote.messages import ROLLED_BACK
@@ -68,7 +68,7 @@ class Reads:
         """Whether clients may cache results. False if the cluster's clock can be moved."""
         self.watchers = 0
         """How many callers wait in `next_change`."""
-        self.router: Router | None = None
+        self.router: Routing | None = None
         """Exists once the cluster or a member has a build."""
         self.holding = False
         """Whether `barrier` waits for a halted member to resume."""

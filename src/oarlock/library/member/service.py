@@ -19,10 +19,10 @@ from oarlock.errors import (
     UsageError,
 )
 from oarlock.host.timeouts import wait_for
-from oarlock.library.member.builds.router import Router
 from oarlock.library.member.connection import Acceptor, Connection, Pending
 from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.replies import AwaitedReply, Ticket
+from oarlock.library.member.routing import Routing
 from oarlock.library.methods import PreparedQuery
 from oarlock.library.remote.messages import (
     AdminRequest,
@@ -94,7 +94,7 @@ class Service(Acceptor):
         self._loop = asyncio.get_running_loop()
 
     @property
-    def _router(self) -> Router | None:
+    def _router(self) -> Routing | None:
         return self._reads.router if self.forwards else None
 
     def execute(self, pending: Pending, request: Request) -> None:
@@ -195,7 +195,7 @@ class Service(Acceptor):
         return _Read(connection, request, query, timeout, deadline, max_staleness, request.max_staleness != 0)
 
     async def _route_query(
-        self, router: Router, connection: Connection, request: Query, timeout: float
+        self, router: Routing, connection: Connection, request: Query, timeout: float
     ) -> Result:
         async def here(left: float) -> Result:
             return await self._read_after_barrier(self._prepare_read(connection, request, left))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
@@ -31,6 +31,7 @@ from oarlock.library.member.builds.peer_link import PeerLink
 from oarlock.library.member.builds.roster import Roster
 from oarlock.library.member.builds.tunnel import Tunnels
 from oarlock.library.member.replies import Continuation, Reply, Ticket
+from oarlock.library.member.routing import Attempt, Detour, Route
 from oarlock.library.remote.interface import interface_checksum
 from oarlock.library.remote.messages import NextChange, Query, Request, Wait, WaitForLeader, decode_change
 from oarlock.library.remote.protocol.seen import Seen
@@ -42,11 +43,7 @@ from oarlock.machine.values.calls import Call, decode_call, encode_decoded
 from oarlock.machine.values.usual_calls import with_stamp
 
 T = TypeVar("T")
-Attempt = Callable[[float], Awaitable[T]]
-"""Makes a request, given its timeout in seconds."""
 
-ELSEWHERE = -1
-"""The route of forwarded commands. The route of any other command is its stamp."""
 _DRAIN_SECONDS = 1.0
 """How long commands wait for earlier ones on another route, which they would otherwise overtake."""
 _RETRY_SECONDS = 0.02
@@ -83,14 +80,11 @@ class _Flight(msgspec.Struct):
 
 
 class Router:
-    """Routes the calls of one member's local callers, workers and remote clients.
+    """Routes the calls of one member's local callers, workers and remote clients. Implements `Routing`.
 
     Args:
         obstacle: Returns why a call may have timed out.
         awaits_first_build: Returns whether a new cluster has yet to log its build, for which commands wait.
-
-    Attributes:
-        wake: Called when a command that had no route may have one.
     """
 
     def __init__(
@@ -107,7 +101,8 @@ class Router:
         self._seen = Seen(SchemaGuard(interface_checksum(machine.commands), machine.commands.describe))
         self._link: PeerLink | None = None
         self.wake: Callable[[], None] = lambda: None
-        self._route = self._in_flight = self._pending = self._pending_bytes = 0
+        self._route: Route = 0
+        self._in_flight = self._pending = self._pending_bytes = 0
         self._drain_began = math.inf
         """When a command first had to wait for those on `_route`."""
         self._reads: dict[asyncio.Timeout, bool] = {}
@@ -116,12 +111,10 @@ class Router:
 
     @property
     def index(self) -> int:
-        """The highest log index that a caller of this member may have seen."""
         return max(self._machine.applied_index, self._seen.index)
 
     @property
     def is_local(self) -> bool:
-        """Whether reads use this member's state, which has to include what forwarded calls have seen."""
         is_usable = self._roster.is_in_force and self._machine.applied_index >= self._seen.index
         return (is_usable and not self._awaits_first_upgrades()) or self._runtime.is_faulty
 
@@ -133,7 +126,6 @@ class Router:
         return bool(machine.upgrades_up_to(machine.code_version))
 
     def check_migrated(self) -> None:
-        """Raise `Busy` if this member's queries would meet a state that its build has yet to migrate."""
         if self._roster.gate.is_unmigrated:
             raise with_code(Busy("this member stands by until its upgrades have run"), "other_build")
 
@@ -176,8 +168,7 @@ class Router:
 
     # ---- Commands
 
-    def route_of(self, ticket: Ticket) -> int | None:
-        """Return a command's stamp, or `ELSEWHERE`, or None if it has to wait. Raises `Busy` or `Stopped`."""
+    def route_of(self, ticket: Ticket) -> Route:
         tenure, is_serving = self._machine.extensions.tenure, self._roster.is_in_force
         is_stamped = ticket.is_stamped = runs_application(ticket.call.name)
         is_barred = is_stamped and not rules.may_propose(tenure, is_serving=is_serving)
@@ -190,17 +181,16 @@ class Router:
         if self._runtime.is_faulty:
             return 0  # A halted member refuses the command.
         if (is_serving and is_barred) or (not tenure.number and self._awaits_first_build()):
-            return None
-        route = stamp if is_serving else ELSEWHERE
+            return Detour.WAIT
+        route = stamp if is_serving else Detour.FORWARD
         if is_stamped and route != self._route and self._in_flight:  # It would overtake those commands.
             self._drain_began = min(self._drain_began, self._clock())
-            return None if self._clock() <= self._drain_began + _DRAIN_SECONDS else route
+            return Detour.WAIT if self._clock() <= self._drain_began + _DRAIN_SECONDS else route
         return route
 
     def depart(
         self, ticket: Ticket, call: Call, entry: bytes, stamp: int, repeat: Callable[[Ticket], None]
     ) -> tuple[Call, bytes, Reply]:
-        """Stamp a command that is about to be proposed here, and return it with the reply to use."""
         if call.tenure != stamp:
             call = replace(call, tenure=stamp)
             entry = with_stamp(entry, stamp) or encode_decoded(call)
@@ -209,7 +199,7 @@ class Router:
         self._take_off(ticket, stamp)
         return call, entry, _Flight(self, ticket, stamp, repeat)
 
-    def _take_off(self, ticket: Ticket, route: int) -> None:
+    def _take_off(self, ticket: Ticket, route: Route) -> None:
         if ticket.is_stamped:
             self._route, self._drain_began, self._in_flight = route, math.inf, self._in_flight + 1
 
@@ -225,7 +215,6 @@ class Router:
         return error
 
     def forward(self, ticket: Ticket) -> None:
-        """Have a member with the build in force execute a command, at most once. Raises `Busy`."""
         self._runtime.check_pending(self._pending, self._pending_bytes)
 
         def on_done(task: asyncio.Task[Any]) -> None:
@@ -235,7 +224,7 @@ class Router:
                 task.exception()  # The caller may be gone.
 
         self._pending, self._pending_bytes = self._pending + 1, self._pending_bytes + len(ticket.data)
-        self._take_off(ticket, ELSEWHERE)
+        self._take_off(ticket, Detour.FORWARD)
         forwarding = asyncio.create_task(self._forward(ticket))
         forwarding.add_done_callback(on_done)
         ticket.reply.finish_with(lambda: forwarding)
@@ -272,11 +261,6 @@ class Router:
     async def read(
         self, here: Attempt[T], elsewhere: Attempt[T], timeout: float, is_brief: bool = False
     ) -> T:
-        """Make a request without effects on this member or on another, and again if that choice changes.
-
-        Args:
-            is_brief: Whether `here` ends by itself once this member stands by, and needs no interruption.
-        """
         left, deadline = timeout, self._clock() + timeout
         if is_brief and self._was_local and self._link is None:  # The check after the read decides.
             try:
@@ -343,7 +327,6 @@ class Router:
         return result or None
 
     async def forward_barrier(self, timeout: float) -> None:
-        """Raise `index` to the cluster's commit index."""
         await self._ask(WaitForLeader, timeout)
 
     async def forward_next_change(self, after: int, timeout: float) -> StateChange | None:
