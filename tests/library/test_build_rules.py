@@ -11,8 +11,8 @@ from oarlock.machine.built_in.tenure import Build, Tenure
 from oarlock.raft.types import Configuration
 
 THREE, TENURE = Configuration(voters=(1, 2, 3)), Tenure(1, "A")
-OLD = Report("A", Condition.CURRENT, TENURE, 20, offer=5, code_version=2, version=2, is_hasty=False)
-NEW = Report("B", Condition.STANDING_BY, TENURE, 10, awaits=TENURE, code_version=2, is_hasty=False)
+OLD = Report("A", Condition.CURRENT, TENURE, 20, offer=5, code_version=2, version=2, runs_0_7=False)
+NEW = Report("B", Condition.STANDING_BY, TENURE, 10, awaits=TENURE, code_version=2, runs_0_7=False)
 
 
 @pytest.mark.parametrize(
@@ -65,14 +65,14 @@ def test_an_operator_can_only_accept_what_no_running_member_can_execute() -> Non
 
 def test_beside_a_member_of_0_7_a_switch_has_no_pause_and_names_no_source_files() -> None:
     new = replace(NEW, sources=7, commands=(8,))
-    assert rules.next_tenure(THREE, TENURE, {1: new, 2: new, 3: replace(OLD, is_hasty=True)}) == Tenure(
+    assert rules.next_tenure(THREE, TENURE, {1: new, 2: new, 3: replace(OLD, runs_0_7=True)}) == Tenure(
         2, "B"
     )
 
 
 def test_a_tenure_of_0_7_gets_its_source_files_once_no_such_member_runs() -> None:
     own = replace(OLD, sources=7, commands=(8,))
-    assert rules.proposal(THREE, own, {1: own, 2: own, 3: replace(OLD, is_hasty=True)}, None) is None
+    assert rules.proposal(THREE, own, {1: own, 2: own, 3: replace(OLD, runs_0_7=True)}, None) is None
     assert rules.proposal(THREE, own, {1: own, 2: own}, None) == Tenure(2, "A", sources=7, commands=(8,))
 
 
@@ -113,7 +113,7 @@ def test_one_member_rehearses_and_a_healthy_one_goes_first() -> None:
 
 
 def test_an_upgrade_waits_for_the_members_of_0_7_that_have_the_same_name() -> None:
-    own, old = replace(OLD, sources=7, code_version=3, is_unmigrated=True), replace(OLD, is_hasty=True)
+    own, old = replace(OLD, sources=7, code_version=3, is_unmigrated=True), replace(OLD, runs_0_7=True)
     for reports in ({1: own, 2: old, 3: old}, {1: own, 2: own, 3: old}):
         assert not rules.may_upgrade(THREE, own, reports, TENURE)
         assert not rules.needs_state(THREE, own, reports, [])

@@ -140,8 +140,8 @@ class Report(msgspec.Struct, frozen=True):
     """Whether it has failed to write the snapshot that another build needs."""
     was_ready: bool = False
     """Whether it has been healthy since its start."""
-    is_hasty: bool = True
-    """True for Oarlock 0.7, which switches as soon as a build has the majority, and would end a pause."""
+    runs_0_7: bool = msgspec.field(default=True, name="is_hasty")
+    """Oarlock 0.7 switches as soon as a build has the majority, and would end a pause."""
     is_rehearsing: bool = False
     rehearsed_in: Tenure | None = None
     """The tenure in which the latest successful rehearsal of its build has begun, on any member."""
@@ -200,8 +200,8 @@ def _in_force(reports: Reports, tenure: Tenure) -> Reports:
     return {member: each for member, each in reports.items() if tenure.allows(each.identity)}
 
 
-def _has_hasty(reports: Reports) -> bool:  # compat-peer: 0.7
-    return any(each.is_hasty for each in reports.values())
+def _has_0_7(reports: Reports) -> bool:  # compat-peer: 0.7
+    return any(each.runs_0_7 for each in reports.values())
 
 
 def wanted_build(configuration: Configuration, reports: Reports) -> Build | None:
@@ -239,7 +239,7 @@ def successor(configuration: Configuration, tenure: Tenure, reports: Reports) ->
 
 
 def _tenure_of(report: Report, before: Tenure, reports: Reports, accepted_by: int = 0) -> Tenure:
-    if _has_hasty(reports):
+    if _has_0_7(reports):
         return Tenure(before.number + 1, report.build, False, accepted_by)
     return Tenure(before.number + 1, report.build, False, accepted_by, report.sources, report.commands)
 
@@ -275,7 +275,7 @@ def next_tenure(configuration: Configuration, tenure: Tenure, reports: Reports) 
     can_go_on = is_quorum(configuration, staying) and bool(executors)
     is_stuck = can_go_on and all(each.is_stuck for each in executors.values())
     if (due := successor(configuration, tenure, reports)) is not None and not is_stuck:
-        if _has_hasty(reports):
+        if _has_0_7(reports):
             return Tenure(tenure.number + 1, due.name)
         if can_go_on and _awaits_outcome(due, tenure, reports):
             return None
@@ -308,7 +308,7 @@ def proposal(
     if (following := next_tenure(configuration, tenure, reports)) is not None:
         return following
     # compat-data: 0.7, whose tenures name no source files
-    lacks_sources = is_in_force and tenure.sources != own.sources and not _has_hasty(reports)
+    lacks_sources = is_in_force and tenure.sources != own.sources and not _has_0_7(reports)
     if lacks_sources and not tenure.is_paused and wanted_build(configuration, reports) == own.identity:
         return _tenure_of(own, tenure, reports)
     return None
@@ -323,7 +323,7 @@ def _holds_calls(configuration: Configuration, own: Report, reports: Reports) ->
     if _has_older_twin(own, reports) or not is_quorum(configuration, {*migrating, *unfit(reports)}):
         return False
     members = _in_force(_having(reports, Condition.CURRENT), tenure).values()
-    return all(each.is_unmigrated or each.is_hasty for each in members)
+    return all(each.is_unmigrated or each.runs_0_7 for each in members)
 
 
 def _has_older_twin(own: Report, reports: Reports) -> bool:

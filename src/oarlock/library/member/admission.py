@@ -122,7 +122,7 @@ class Admission:
         ):
             ticket.caller, ticket.is_urgent = (ticket.caller, call.name), True
         if catch_up is not None:
-            ticket.obstacle, ticket.errand = "the member is behind", catch_up
+            ticket.obstacle, ticket.prerequisite = "the member is behind", catch_up
         elif ticket.caller not in self._lines:
             if self._try(ticket, ticket.timeout):
                 return
@@ -185,7 +185,7 @@ class Admission:
         return is_unsure and not self._machine.extensions.tenure.build
 
     def _check(self, ticket: Ticket) -> tuple[Call, bytes] | None:
-        """Return a command's log entry, decoded and encoded, or give the ticket an errand to run first."""
+        """Return a command's log entry, decoded and encoded, or give the ticket a prerequisite."""
         machine, call, entry = self._machine, ticket.call, ticket.data
         build = machine.extensions.tenure.build
         try:
@@ -194,7 +194,7 @@ class Admission:
         except WrongVersion as error:
             if not (error.needed or isinstance(error, NotEnabled)):
                 raise
-            ticket.errand = partial(self._await_upgrade, error.with_traceback(None), ticket.timeout)
+            ticket.prerequisite = partial(self._await_upgrade, error.with_traceback(None), ticket.timeout)
             return None
         except UsageError as error:
             if ticket.forwards:
@@ -211,7 +211,7 @@ class Admission:
             self._peers.check(call)
             if self._needs_probe(ticket):
                 ticket.obstacle, ticket.is_probed = "the members with other code do not respond", True
-                ticket.errand = partial(self._probe, call, entry)
+                ticket.prerequisite = partial(self._probe, call, entry)
                 return None
         return call, entry
 
@@ -274,7 +274,7 @@ class Admission:
         ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
         if self._reads.router is not None:
             self._reads.router.wake = self.wake
-        self._start_errand(ticket)
+        self._start_prerequisite(ticket)
         self.wake()
 
     def _leave(self, ticket: Ticket, error: BaseException | None = None) -> None:
@@ -302,17 +302,17 @@ class Admission:
         why = why or self._runtime.explain_wait()
         self._leave(ticket, refusal() if is_overloaded else RequestTimeout(ticket.timeout, False, why))
 
-    def _start_errand(self, ticket: Ticket) -> None:
-        async def run(errand: Callable[[], Awaitable[None]]) -> None:
+    def _start_prerequisite(self, ticket: Ticket) -> None:
+        async def run(prerequisite: Callable[[], Awaitable[None]]) -> None:
             try:
-                await errand()
+                await prerequisite()
             except Exception as error:
                 self._leave(ticket, error)
             ticket.task = None
             self.wake()
 
-        if ticket.errand is not None:
-            ticket.task, ticket.errand = self._loop.create_task(run(ticket.errand)), None
+        if ticket.prerequisite is not None:
+            ticket.task, ticket.prerequisite = self._loop.create_task(run(ticket.prerequisite)), None
 
     def _after_slice(self, lag_seconds: float) -> None:
         self._overload.report_lag(lag_seconds)
@@ -355,7 +355,7 @@ class Admission:
             self._overload.check(ticket.timeout, left)
         # Only commands with equal timeouts share a bundle.
         if not self._try(ticket, max(round(left, 2), 0.001)):
-            self._start_errand(ticket)
+            self._start_prerequisite(ticket)
             return False
         self._overload.note_departure()
         return True

@@ -325,7 +325,7 @@ class Connection(asyncio.Protocol):
         self._release(pending)
 
     def fail(self, pending: Pending, error: BaseException) -> None:
-        """Answer a request that has no task with an exception, unless it was cancelled."""
+        """Send an error for a request that has no task, unless it was cancelled."""
         if self._pending.get(pending.number) is not pending:
             return
         if type(error) is Busy and self.writable.is_set():  # Under overload, most requests end here.
@@ -334,7 +334,7 @@ class Connection(asyncio.Protocol):
         self._spawn(pending, self._send_failure(pending, _failure_of(error), error))
 
     def continue_in_task(self, pending: Pending, work: Callable[[], Awaitable[bytes | Result]]) -> None:
-        """Answer a request that has no task with the outcome of a coroutine, unless it was cancelled."""
+        """Send the outcome of a coroutine for a request that has no task, unless it was cancelled."""
         if self._pending.get(pending.number) is pending:
             self._spawn(pending, self._respond_after(pending, work))
 

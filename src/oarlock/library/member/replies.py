@@ -51,7 +51,7 @@ class Ticket(msgspec.Struct, eq=False):
     number: int = 0
     deadline: float = 0.0
     obstacle: str = ""
-    errand: Callable[[], Awaitable[None]] | None = None
+    prerequisite: Callable[[], Awaitable[None]] | None = None
     """What has to be done for this command before it is tried again. It runs in `task`."""
     is_urgent: bool = False
     """Whether it passes its caller's other commands, and needs no room in the window."""

@@ -279,7 +279,7 @@ class Comparison:
                 known.popitem()
 
     def copies_of(self, objects: dict[int, Any]) -> dict[int, Any]:
-        """Return the copies with which some objects were compared. Both go by the objects' IDs."""
+        """Return the copies with which some objects were compared. The keys are the objects' IDs."""
         return {number: self._copies[number] for number in self._copies.keys() & objects.keys()}
 
     def add_exact(self, objects: list[Any]) -> bool:

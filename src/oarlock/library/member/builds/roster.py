@@ -122,7 +122,7 @@ class Roster:
         self.reports = reports = {own_id: self._report()}
         for member, each in column.current.items():
             reports[member] = each.report
-            if each.report.is_hasty and (said := versions.get(member)) is not None:  # compat-peer: 0.7
+            if each.report.runs_0_7 and (said := versions.get(member)) is not None:  # compat-peer: 0.7
                 reports[member] = replace(each.report, code_version=said.version)
         self.rehearsed_in = rules.latest_rehearsal(self.own, reports)
         wanted = rules.wanted_build(self.runtime.configuration, reports)
@@ -151,7 +151,7 @@ class Roster:
             failure=self._failure()[:_FAILURE_LENGTH_MAX].encode(errors="backslashreplace").decode(),
             is_stuck=is_due and self.is_stuck,
             was_ready=self.was_ready,
-            is_hasty=False,
+            runs_0_7=False,
             is_rehearsing=gate.is_rehearsing,
             rehearsed_in=self.rehearsed_in,
         )
@@ -177,7 +177,7 @@ class Roster:
         # compat-peer: 0.7, which would switch to a build that is unfit
         if (
             peer in self.reports
-            and self.reports[peer].is_hasty
+            and self.reports[peer].runs_0_7
             and self.runtime.node_id in rules.unfit(self.reports)
         ):
             return replace(own, report=replace(own.report, condition=Condition.FAULTY))
