@@ -43,7 +43,8 @@ class Hall(oarlock.StateMachine{options}):
 
 def watch(adapter: Any) -> None:
     """Let an adapter capture its state as a member does."""
-    adapter.capture = Captures(adapter, veto=OutsideState(adapter).check).snapshot
+    captures = Captures(adapter, veto=OutsideState(adapter).check)
+    adapter.capture, adapter.capture_steps = captures.snapshot, captures.snapshot_steps
 
 
 def run(patch: pytest.MonkeyPatch, definitions: str, body: str, item: str = "Seat", options: str = "") -> Any:

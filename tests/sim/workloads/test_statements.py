@@ -104,9 +104,9 @@ PLANTED = [
         Mutation(
             "statements_need_their_session",
             "rule 3",
-            applying._apply_command,
-            "result = log.replay(",
-            "call.session and adapter.sessions.use(call.session); result = log.replay(",
+            applying.OnLeader._apply_command,
+            "adapter, result = ",
+            "call.session and self._adapter.sessions.use(call.session); adapter, result = ",
         ),
         "another outcome|has had no effect",
     ),
