@@ -42,8 +42,9 @@ async def handle(request: pytest.FixtureRequest, members: Members, setup: Setup)
 @pytest.mark.parametrize("battery", [False, True], ids=["built-in", "battery"])
 @in_process
 async def test_waiters_get_a_lock_in_order_with_one_entry_per_handover(
-    handle: Any, members: Members, battery: bool, setup: Setup
+    handle: Any, members: Members, battery: bool, setup: Setup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("oarlock.library.recipes.lock._WATCH_AFTER_SECONDS", 0)  # as on a slow machine
     locks, member = handle.part(handle.machine.locks) if battery else handle, members.running["a"]
     order = []
 

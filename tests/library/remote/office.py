@@ -6,8 +6,14 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 import oarlock
 from oarlock.batteries import Counter, Dict, Locks, Parts, PriorityQueue, Queue
+from oarlock.library.long_polls import digest
+from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.built_in.lock_table import WAITING
+from oarlock.machine.values.calls import decode_call
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, until
 from tests.setups.replica import until_settled
@@ -34,6 +40,13 @@ class Office(Parts):
     @oarlock.query
     def total(self) -> int:
         return sum(self.settings.copy().values()) + sum(self.hits.copy().values())
+
+
+def _holders_in(waits: Any) -> int:
+    """Count the holders of locks. After half a second, each waits for the revocation of its lock."""
+    turns = [each for each in waits._groups.values() if decode_call(each.query.call).name == f"{LOCKS}turn"]
+    queued = digest(msgspec.msgpack.encode(WAITING))
+    return sum(known != queued for each in turns for known in each.waiters.values())
 
 
 class Members:
@@ -78,7 +91,9 @@ class Members:
         serving = [
             each for one in self.running.values() for each in getattr(one, "companions", None) or [one]
         ]
-        return sum(len(each._access.frontend.waits) for each in serving)
+        return sum(
+            len(waits) - _holders_in(waits) for waits in (each._access.frontend.waits for each in serving)
+        )
 
     async def until_waiting(self, count: int) -> None:
         await until(lambda: self.waiters() == count)
