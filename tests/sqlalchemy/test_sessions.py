@@ -9,6 +9,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +19,7 @@ from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, relationship
 import oarlock
 from oarlock import CommandFailed, UsageError
 from oarlock.machine.backends.base import QueryInterrupted
+from oarlock.machine.executed.executor import Sender
 from oarlock.machine.versions import encode_switch
 from oarlock.monitoring.doctor import diagnose
 from oarlock.sqlalchemy import engine
@@ -99,8 +101,10 @@ def test_a_failed_upgrade_leaves_the_session_usable(caplog: Any) -> None:
 def test_a_session_lasts_until_the_result_is_encoded() -> None:
     teller = Teller()
     session, seen = teller.cls.SESSION(), []
-    teller.adapter.executor.misreading = lambda *_: seen.append(len(session.dirty)) or ""
-    teller.adapter.executor.execute([teller.encode(teller.cls.run, [DEBIT])], 1, [1])
+    guard = SimpleNamespace(
+        check_sender=lambda *_: None, misreading=lambda *_: seen.append(len(session.dirty)) or ""
+    )
+    teller.adapter.executor.execute([teller.encode(teller.cls.run, [DEBIT])], 1, [Sender(1, guard)])
     assert (seen, len(session.dirty)) == ([1], 0)
 
 

@@ -170,7 +170,7 @@ class LargeCaptures:
         """Capture the state at a moment of this method's choice. Raises `CaptureFailed`.
 
         Args:
-            begin: Called at that moment, and again if a child fails. Returns `MachineAdapter.capture_steps`.
+            begin: Called at that moment, and again if a child fails. Returns `Captures.snapshot_steps`.
         """
         self._snapshots += 1
         try:

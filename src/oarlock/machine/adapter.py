@@ -171,6 +171,7 @@ class MachineAdapter:
         return self._declared.version
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        """Apply entries of any build. A library member has a `Dispatcher` and `Captures` with its guards."""
         return self._dispatcher.apply(commands, applied_index)
 
     def ask(self, query: Callable[[], T]) -> T:

@@ -13,7 +13,7 @@ the same snapshot. Slow work is done in worker threads, so this member keeps vot
 heartbeats.
 
 The old state is served until the new one is complete, and is then freed in steps. To save memory, a state
-machine may have a function `unload`, which gives up its state, and returns it in a list.
+machine may have `Abilities.unload`, which gives up its state, and returns it in a list.
 A large snapshot is then *deferred*: it is only prepared once the core has decided to install it, and the
 member serves nothing meanwhile.
 """

@@ -8,7 +8,7 @@ Once a snapshot is durable, the member deletes the log entries that the snapshot
 those entries are kept, so that slightly lagging followers can catch up without the snapshot.
 
 A follower executes those entries with its own code, and so they are only safe while the code is unchanged. A
-state machine whose code can change has the attribute `same_code`: the range of indexes that it had applied
+state machine whose code can change has `Abilities.same_code`: the range of indexes that it had applied
 with its present code before this start. Other entries are not sent if a loaded snapshot covers them.
 
 If a snapshot cannot be written, because the disk is full or the user's code raises an exception, the member
