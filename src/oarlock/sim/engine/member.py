@@ -519,7 +519,7 @@ class SimMember(Application):
         self._abilities = (
             machine.abilities() if isinstance(machine, WithAbilities) else Abilities.of_plain(machine)
         )
-        keeper = self._abilities.database and self._abilities.database.keeper
+        keeper = None if self._abilities.database is None else self._abilities.database.keeper
         self._had_kept_copy = keeper is not None and keeper.has_copy
         self.machine = watched = self.observer.watch(self, machine)
         parts.callback(self._close_machine)
