@@ -75,7 +75,7 @@ $(NEWEST)/.ready: $(READY)
 	@touch $@
 
 test-newest: $(NEWEST)/.ready ## Run the tests that depend most on the interpreter, on the newest Python. Needs micromamba.
-	$(NEWEST)/bin/python -m pytest -q -rsfE --tier first tests/machine tests/tls tests/library/test_outside_state.py
+	$(NEWEST)/bin/python -m pytest -q -rsfE --tier first tests/machine tests/tls tests/library/consistency/test_outside_state.py
 
 # Later versions of Python, cryptography and bcrypt use parts of Windows that Wine 8 lacks.
 $(WINDOWS)/.ready: $(READY)

@@ -167,7 +167,7 @@ _LONGEST = (
     *("integration/test_mixed_releases.py", "integration/test_slow_watchers.py", "cli/etcd/test_demo.py"),
     *("compat/test_node_client.py", "integration/test_storm.py", "integration/test_growth.py"),
     *("integration/test_bad_network.py", "celery/test_faults.py", "django/test_faults.py"),
-    *("lab/browser/test_dashboard.py", "library/member/test_rolling_upgrade.py", "ready/test_tutorial.py"),
+    *("lab/browser/test_dashboard.py", "library/versions/test_rolling_upgrade.py", "ready/test_tutorial.py"),
     *("ready/test_containers.py", "ready/test_small_disks.py", "sim/test_releases.py"),
 )
 """The modules with the longest tests, which would leave a core idle if they started last."""

@@ -59,9 +59,9 @@ if TYPE_CHECKING:
         WrongVersion,
     )
     from oarlock.library.applied_commands import AppliedCommand, Gap
-    from oarlock.library.backup_store.settings import Backups
+    from oarlock.library.backup.restore import restore
+    from oarlock.library.backup.settings import Backups
     from oarlock.library.changes import StateChange
-    from oarlock.library.consistency.replay import replay
     from oarlock.library.events import ClusterChange
     from oarlock.library.members import MemberInfo
     from oarlock.library.named.client.channel_handles import NamedChannel
@@ -71,13 +71,13 @@ if TYPE_CHECKING:
     from oarlock.library.named.client.step_handles import Step
     from oarlock.library.named.client.transaction import Transaction
     from oarlock.library.named.state.job_info import JobInfo
+    from oarlock.library.past.replay import replay
     from oarlock.library.recipes.job import Job
     from oarlock.library.recipes.leadership import ReplicaLeadership
     from oarlock.library.recipes.lock import Lock, ReplicaLock
     from oarlock.library.recipes.watch import QueryWatch, Watch
     from oarlock.library.remote.client import Cluster, RemoteClient, connect
     from oarlock.library.replica import Replica
-    from oarlock.library.restore import restore
     from oarlock.library.session import Session
     from oarlock.machine import StateMachine, after_restore, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
@@ -98,9 +98,9 @@ else:
                 UsageError WrongVersion
             """,
             ".library.applied_commands": "AppliedCommand Gap",
-            ".library.backup_store.settings": "Backups",
+            ".library.backup.settings": "Backups",
             ".library.changes": "StateChange",
-            ".library.consistency.replay": "replay",
+            ".library.past.replay": "replay",
             ".library.events": "ClusterChange",
             ".library.members": "MemberInfo",
             ".library.named.client.channel_handles": "NamedChannel",
@@ -116,7 +116,7 @@ else:
             ".library.recipes.watch": "QueryWatch Watch",
             ".library.remote.client": "Cluster RemoteClient connect",
             ".library.replica": "Replica",
-            ".library.restore": "restore",
+            ".library.backup.restore": "restore",
             ".library.session": "Session",
             ".machine": "StateMachine after_restore command machine_version now query upgrade",
             ".monitoring.health": "Health",

@@ -18,8 +18,8 @@ from oarlock.celery import backend as backend_module
 from oarlock.celery import waiting
 from oarlock.celery.clusters import is_full
 from oarlock.errors import CommandFailed
-from oarlock.library.member import waits
 from oarlock.library.named.state.structures import Structures
+from oarlock.library.serving import waits
 from oarlock.machine.built_in.sessions import FAILED, Outcome
 from tests.celery.conftest import Shop
 from tests.polling import PATIENCE

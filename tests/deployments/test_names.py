@@ -13,8 +13,8 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict
-from oarlock.library.consistency.peer_code import PeerCode
-from oarlock.library.consistency.sender_checks import CodeReport
+from oarlock.library.versions.peer_code import PeerCode
+from oarlock.library.versions.sender_checks import CodeReport
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import connect
 from tests.deployments.processes import Deployment

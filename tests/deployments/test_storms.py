@@ -12,9 +12,9 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Parts, Queue
-from oarlock.library.consistency.build_gate import BuildGate
+from oarlock.library.builds.gate import BuildGate
+from oarlock.library.versions.rollout import Rollout
 from oarlock.machine.snapshots import reader
-from oarlock.runtime.rollout import Rollout
 from oarlock.sim import StormFailed, storm
 from tests.deployments import banks
 from tests.raft.mutation import Mutation, broken

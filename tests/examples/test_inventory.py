@@ -31,7 +31,7 @@ RUN_BY = {
     "docs/guide/health.md": [OPERATIONS],
     "docs/guide/metrics.md": [OPERATIONS],
     "docs/guide/production.md": ["examples/test_application.py"],
-    "docs/guide/recover.md": ["library/test_recovering.py"],
+    "docs/guide/recover.md": ["library/member/test_recovering.py"],
     "docs/guide/library/batteries.md": [DOCS] * 2,
     "docs/guide/library/celery.md": [OPERATIONS] * 2,
     "docs/guide/library/consumers.md": ["library/named/test_consumers.py"] * 2,

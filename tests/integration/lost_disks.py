@@ -23,8 +23,8 @@ import fsspec
 
 import oarlock
 from oarlock.host.native_threads import has_application_threads
-from oarlock.library.backup_store import store
-from oarlock.library.backup_store.catalog import Catalog
+from oarlock.library.backup import store
+from oarlock.library.backup.catalog import Catalog
 from tests.integration.s3_backups import PORTS, SECRET, Shop, isolate, order, status, wait_for
 
 PROXY_PORT, SERVER_PORT = 9000, 9001

@@ -24,11 +24,11 @@ import s3fs
 import oarlock
 from oarlock.cli import run
 from oarlock.client.status_pages import open_page
-from oarlock.library.backup_store.catalog import Catalog
-from oarlock.library.backup_store.places import StoreFailure
-from oarlock.library.backup_store.store import BackupStore, open_backup
+from oarlock.library.backup import schedule as backup_schedule
+from oarlock.library.backup.catalog import Catalog
+from oarlock.library.backup.places import StoreFailure
+from oarlock.library.backup.store import BackupStore, open_backup
 from oarlock.library.backups import write_backup
-from oarlock.library.member import backup_schedule
 from oarlock.library.replica import Replica
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.snapshot_file import Label

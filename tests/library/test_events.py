@@ -14,7 +14,8 @@ from oarlock.library.access import ClusterView
 from oarlock.library.events import ClusterChanges, change_between
 from oarlock.library.member import reachability
 from oarlock.raft import Configuration, Member
-from tests.library import test_replica, test_shared
+from tests.library import test_replica
+from tests.library.shared import test_shared
 from tests.library.test_replica import Counter, Team
 from tests.polling import PATIENCE, until
 from tests.setups.marks import executes, in_process

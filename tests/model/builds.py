@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from oarlock.library.consistency import build_rules as rules
-from oarlock.library.consistency.build_rules import Condition, Custody, Report
+from oarlock.library.builds import rules
+from oarlock.library.builds.rules import Condition, Custody, Report
 from oarlock.machine.built_in.tenure import Build, Tenure
 from oarlock.raft.types import Configuration
 

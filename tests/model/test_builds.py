@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from oarlock.library.consistency import build_rules as rules
+from oarlock.library.builds import rules
 from oarlock.machine.built_in.tenure import Build, Tenure
 from tests.model.builds import (
     FITS,

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 import oarlock
-from oarlock.library.member import features
+from oarlock.library.versions import features
 from oarlock.monitoring.doctor import diagnose
 from oarlock.node import former_peers, history
 from oarlock.node.replace_request import request_replacement

@@ -25,7 +25,7 @@ ELSEWHERE = (
     "node/force_flag.py",
     "host/concurrency/background.py",
     "host/advice.py",
-    "library/consistency/past.py",
+    "library/past/past.py",
     "ready/dashboard/",
     "ready/stuck_queues.py",
     "ready/tie_breaker.py",

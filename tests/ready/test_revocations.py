@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock import Backups
+from oarlock.library.backup.source import StoreSource
 from oarlock.library.backups import write_backup
 from oarlock.library.config_files import MemberFile, read_file
-from oarlock.library.member.backup_source import StoreSource
 from oarlock.library.members import new_member
 from oarlock.raft import Configuration, Member
 from oarlock.raft.types import Snapshot

@@ -17,11 +17,11 @@ import oarlock.sync
 from oarlock import Busy, CommandFailed, RequestTimeout, UsageError
 from oarlock.batteries import Dict, Locks, Parts, Queue
 from oarlock.batteries import locks as lock_battery
-from oarlock.library.member import connection, listener, service, waits
 from oarlock.library.named.state import consumer_commands, registry
 from oarlock.library.named.state.steps import STEPS_MAX, LoggedStep
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, VERSION, Connect, frame
+from oarlock.library.serving import connection, listener, service, waits
 from oarlock.machine import encode_call
 from oarlock.machine.built_in import lock_table, sessions
 from oarlock.machine.built_in.extensions import LOCKS

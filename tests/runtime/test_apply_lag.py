@@ -12,10 +12,10 @@ import pytest
 
 from oarlock.errors import IncompatibleCode
 from oarlock.library.member.tie_breaker import pass_leadership_on
+from oarlock.library.versions.peer_table import PeerTable
+from oarlock.library.versions.rollout import Rollout
 from oarlock.raft.types import Change, Member
 from oarlock.runtime.applier import StandsBy
-from oarlock.runtime.peer_table import PeerTable
-from oarlock.runtime.rollout import Rollout
 from tests.runtime.cluster import Cluster, Node
 from tests.runtime.virtual_time import until
 

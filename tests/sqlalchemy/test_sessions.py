@@ -19,7 +19,7 @@ from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, relationship
 import oarlock
 from oarlock import CommandFailed, UsageError
 from oarlock.machine.backends.base import QueryInterrupted
-from oarlock.machine.executed.executor import Sender
+from oarlock.machine.execution.on_leader.executor import Sender
 from oarlock.machine.versions import encode_switch
 from oarlock.monitoring.doctor import diagnose
 from oarlock.sqlalchemy import engine

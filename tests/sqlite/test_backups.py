@@ -6,8 +6,8 @@ import threading
 import pytest
 
 from oarlock.library.backups import back_up, read_backup
-from oarlock.library.consistency.replay import newest_snapshot
-from oarlock.machine.executed import executor
+from oarlock.library.past.replay import newest_snapshot
+from oarlock.machine.execution.on_leader import executor
 from oarlock.sqlite.statement_log import SqliteLog
 from tests.polling import PATIENCE, until, until_started
 from tests.sqlite.members import Bank, Follower

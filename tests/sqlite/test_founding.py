@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.library.member.features import Features
+from oarlock.library.versions.features import Features
 from oarlock.machine.levels import Since
 from tests.sqlite.cluster import Cluster
 

@@ -14,8 +14,8 @@ import pytest
 import oarlock
 from oarlock.library import exactly_once
 from oarlock.library.member import snapshot_timing
-from oarlock.library.member.features import Features
-from oarlock.machine.executed import executor
+from oarlock.library.versions.features import Features
+from oarlock.machine.execution.on_leader import executor
 from oarlock.machine.levels import Since
 from oarlock.raft import transfer
 from oarlock.runtime import gathering

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.versions.peer_code import PeerCode
 from tests.polling import until, until_started
 from tests.sqlite.cluster import Cluster
 

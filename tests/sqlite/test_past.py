@@ -17,9 +17,9 @@ import oarlock
 from oarlock.cli import run
 from oarlock.cli.replica.past import MemberPast
 from oarlock.library.backups import write_backup
-from oarlock.library.consistency import repeated_calls
 from oarlock.library.member import snapshot_timing
-from oarlock.library.member.features import Features
+from oarlock.library.past import repeated_calls
+from oarlock.library.versions.features import Features
 from oarlock.machine.levels import Since
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import Replica

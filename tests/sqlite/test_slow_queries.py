@@ -13,8 +13,8 @@ import msgspec
 import pytest
 
 import oarlock
-from oarlock.library.member import slow_queries
 from oarlock.library.remote.messages import Query, Result
+from oarlock.library.serving import slow_queries
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.ports import TakesLong
 from oarlock.machine.versions import encode_switch

@@ -18,7 +18,7 @@ from oarlock import Busy, CommandFailed, SessionExpired, UsageError, WrongVersio
 from oarlock.machine import Command, encode_call, encode_close
 from oarlock.machine.built_in import sessions
 from oarlock.machine.built_in.extensions import encode_enable
-from oarlock.machine.executed.entries import Diverged
+from oarlock.machine.execution.on_leader.entries import Diverged
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite import recording

@@ -1,7 +1,7 @@
 """`AppliedCommands`: gives a listener each successful command, with its arguments and its result.
 
 The listener asks its member for the commands after the last one that it has had, and decodes them itself. So
-the member has no queue for each listener, and never waits for one: see `oarlock.library.member.feed`.
+the member has no queue for each listener, and never waits for one: see `oarlock.library.serving.feed`.
 """
 
 from __future__ import annotations

@@ -17,8 +17,8 @@ from oarlock.host.unix import require_unix
 from oarlock.host.web_servers import unless_server_stops
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.applied_commands import AppliedCommands
-from oarlock.library.backup_store.places import is_url, resolved
-from oarlock.library.backup_store.settings import Backups
+from oarlock.library.backup.places import is_url, resolved
+from oarlock.library.backup.settings import Backups
 from oarlock.library.events import ClusterChanges
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.identity import BootstrapArguments, either_token, own_peer_url

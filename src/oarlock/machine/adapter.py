@@ -31,11 +31,11 @@ from oarlock.machine.direct_calls import (
 from oarlock.machine.dispatcher import Dispatcher
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.evolution.nodes import ClassSchema
-from oarlock.machine.executed.applying import OnLeader
-from oarlock.machine.executed.causes import Causes
-from oarlock.machine.executed.executor import Executor
+from oarlock.machine.execution.causes import Causes
 from oarlock.machine.execution.databases_of_0_7 import DatabaseOnEveryMember
 from oarlock.machine.execution.on_every_member import OnEveryMember
+from oarlock.machine.execution.on_leader.applying import OnLeader
+from oarlock.machine.execution.on_leader.executor import Executor
 from oarlock.machine.execution.ports import Execution
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.levels import Since

@@ -2,7 +2,7 @@
 
 A cluster's *feature level* says what its log and its snapshots may contain, and how its commands behave. A
 log entry raises it, so that earlier entries keep their effect when they are replayed. Level 0 is what Oarlock
-0.1 has. `oarlock.library.member.features` decides when the level rises.
+0.1 has. `oarlock.library.versions.features` decides when the level rises.
 
 Code compares a level only with a rule of this table, as in ``level >= Since.TAGS``. The level of a released
 rule never changes, because stored logs depend on it.
@@ -99,4 +99,4 @@ class Since:
     # ---- Level 5
 
     STATEMENTS: Final = 5
-    """On SQLite, only the leader runs a command, and logs its statements: see `oarlock.machine.executed`."""
+    """On SQLite, only the leader runs a command, and logs its statements: see `oarlock.machine.execution.on_leader`."""

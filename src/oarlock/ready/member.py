@@ -18,8 +18,8 @@ from msgspec.structs import asdict, replace
 from oarlock.errors import LOST_DATA, UsageError
 from oarlock.host.addresses import Address, parse_peer_url
 from oarlock.host.advice import READY_MEMBER, worded_for
-from oarlock.library.backup_store.places import resolved
-from oarlock.library.backup_store.settings import Backups
+from oarlock.library.backup.places import resolved
+from oarlock.library.backup.settings import Backups
 from oarlock.library.config_files import Credentials, MemberFile, data_path
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess

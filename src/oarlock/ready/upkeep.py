@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from oarlock.errors import UsageError
-from oarlock.library.member.frontend import Frontend
+from oarlock.library.serving.frontend import Frontend
 from oarlock.monitoring.findings import Severity
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.ready_findings import member_findings, usage_findings

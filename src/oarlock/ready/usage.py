@@ -9,10 +9,10 @@ from functools import partial
 from heapq import nlargest
 
 from oarlock.errors import OarlockError
-from oarlock.library.member.frontend import Frontend
 from oarlock.library.named.state.kinds import StructureInfo
 from oarlock.library.named.state.registry import NAMES_MAX
 from oarlock.library.named.state.structures import Structures
+from oarlock.library.serving.frontend import Frontend
 from oarlock.machine.clock import QueryClock
 from oarlock.runtime.status import BudgetStatus, QueueStatus, UsageStatus
 

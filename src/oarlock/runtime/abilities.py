@@ -11,7 +11,7 @@ from typing import Any, Self
 
 from oarlock.machine import Machine
 from oarlock.machine.backends.keeper import Keeper
-from oarlock.machine.executed.executor import Executor, SenderGuard
+from oarlock.machine.execution.on_leader.executor import Executor, SenderGuard
 from oarlock.runtime.gate import Gate
 
 

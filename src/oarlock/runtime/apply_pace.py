@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from oarlock.machine.executed.executor import BATCH_SECONDS
+from oarlock.machine.execution.on_leader.executor import BATCH_SECONDS
 
 SLICE_SECONDS = 0.035
 """How long a slice should take."""

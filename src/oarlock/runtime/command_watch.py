@@ -10,7 +10,7 @@ import logging
 import math
 from collections.abc import Callable
 
-from oarlock.machine.executed.executor import Batch, Executor
+from oarlock.machine.execution.on_leader.executor import Batch, Executor
 from oarlock.runtime.command_thread import CommandThread
 
 _log = logging.getLogger("oarlock.runtime")

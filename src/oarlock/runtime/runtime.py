@@ -13,7 +13,7 @@ import msgspec
 
 from oarlock.errors import Busy, NoRoom, OarlockError, RequestError, Stopped, UsageError
 from oarlock.machine import Machine
-from oarlock.machine.executed.executor import may_overtake
+from oarlock.machine.execution.on_leader.executor import may_overtake
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
 from oarlock.runtime.abilities import Abilities

@@ -1,7 +1,7 @@
 """`Sequencer`: holds calls back on the leader until it has applied its whole log, and then has them run.
 
 Between that moment and the batch's entries, nothing is logged that changes what the calls have read. See
-`oarlock.machine.executed` for the rules.
+`oarlock.machine.execution.on_leader` for the rules.
 
 Held calls count as sent. If the leader steps down, it drops them, and their members send them again as they
 would for lost entries.
@@ -17,7 +17,7 @@ from functools import partial
 from itertools import islice, takewhile
 
 from oarlock.errors import Busy, OarlockError
-from oarlock.machine.executed.executor import BATCH_SECONDS, Batch, Sender, may_overtake
+from oarlock.machine.execution.on_leader.executor import BATCH_SECONDS, Batch, Sender, may_overtake
 from oarlock.raft import NodeId, Raft
 from oarlock.raft.leader_state import LeaderState
 from oarlock.runtime.abilities import Database

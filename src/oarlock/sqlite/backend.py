@@ -27,8 +27,8 @@ from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.clock import CommandClock, now
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine, upgrades_of
-from oarlock.machine.executed.entries import takes_long
 from oarlock.machine.execution.failures import upgrade_failure
+from oarlock.machine.execution.on_leader.entries import takes_long
 from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Steps, TakesLong, run_steps
 from oarlock.machine.snapshots.format import DecodedSnapshot

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Self
 
-from oarlock.machine.executed.entries import Effects
+from oarlock.machine.execution.on_leader.entries import Effects
 from oarlock.sqlite.calls import run_call
 from oarlock.sqlite.recording import Recording
 from oarlock.sqlite.working_copy import WorkingCopy

@@ -13,7 +13,7 @@ The log usually takes about an eighth of the disk, or 1 GiB if that is less. The
 as free, because the archive makes way for every other file.
 
 `oarlock.server.api.background.quota` decides when the server rejects requests, and
-`oarlock.library.member.disk_limit` when a ready member does.
+`oarlock.library.serving.disk_limit` when a ready member does.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from oarlock.errors import RequestError, Stopped
 from oarlock.host.concurrency.background import allow_at_exit, hold
 from oarlock.host.concurrency.threads import Messenger, messenger
 from oarlock.host.web_servers import exit_if_worker_stops
-from oarlock.library.backup_store.settings import Backups
+from oarlock.library.backup.settings import Backups
 from oarlock.library.member.monitoring import check_health, make_collector
 from oarlock.library.members import MemberInfo
 from oarlock.library.replica import M

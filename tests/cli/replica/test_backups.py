@@ -11,9 +11,9 @@ import pytest
 
 from oarlock.cli import run
 from oarlock.library import backups
-from tests.library import test_past
+from tests.library.past import test_past
+from tests.library.past.test_past import CLASS, rows_at
 from tests.library.stores import Store
-from tests.library.test_past import CLASS, rows_at
 from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.slow

@@ -10,12 +10,12 @@ import pytest
 import oarlock
 from oarlock.library import long_polls
 from oarlock.library.long_polls import READY_QUEUES, ready_queues_call
-from oarlock.library.member import queue_lists, waits
-from oarlock.library.member.reads import Reads
 from oarlock.library.named.client import consumer_queues
 from oarlock.library.named.state import job_messages, registry
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
+from oarlock.library.serving import queue_lists, waits
+from oarlock.library.serving.reads import Reads
 from tests.polling import PATIENCE, until
 
 FEW, MANY = 4, 12

@@ -23,12 +23,12 @@ import pytest
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Full, List
-from oarlock.library.member import waits
 from oarlock.library.named.client.values import Values
 from oarlock.library.named.state import kinds, registry
 from oarlock.library.named.state.kinds import ITEM_BYTES
 from oarlock.library.named.state.queue_kind import STAMP
 from oarlock.library.named.state.structures import Structures
+from oarlock.library.serving import waits
 from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.machine.snapshots.incremental import freeze

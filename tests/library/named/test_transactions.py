@@ -17,10 +17,10 @@ import pytest
 import oarlock
 from oarlock import ConditionFailed, sync
 from oarlock.batteries import Full
-from oarlock.library.member import waits
 from oarlock.library.named.state import registry, steps
 from oarlock.library.named.state.steps import LoggedStep
 from oarlock.library.named.state.structures import Structures
+from oarlock.library.serving import waits
 from oarlock.machine import encode_call
 from oarlock.raft.types import EntryKind
 from tests.polling import PATIENCE

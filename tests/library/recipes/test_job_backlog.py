@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 
 from oarlock import QueueEmpty
-from oarlock.library.member.waits import Waits
 from oarlock.library.named.client.named_job import NamedSource
 from oarlock.library.recipes import job_source
+from oarlock.library.serving.waits import Waits
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ import oarlock
 from oarlock import sync
 from oarlock.batteries import Counter, Dict, Locks, PriorityQueue, Queue
 from oarlock.host import clock
-from oarlock.library.member import connection, waits
+from oarlock.library.serving import connection, waits
 from oarlock.machine import at
 from oarlock.machine.built_in import lock_table
 from oarlock.machine.built_in.lock_table import LockTable

@@ -15,7 +15,7 @@ import pytest
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Counter, Queue
-from oarlock.library.member import features
+from oarlock.library.versions import features
 from oarlock.server.processes import HOST
 from oarlock.transport import parse_peer_url
 from tests.library.remote.office import Members, Office

@@ -14,10 +14,10 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, Dict
 from oarlock.cli import run
-from oarlock.library.member import connection, listener
 from oarlock.library.remote import endpoints as endpoints_module
 from oarlock.library.remote.failures import Failure, known_to
 from oarlock.library.remote.messages import Query, Submit, WriteSnapshot
+from oarlock.library.serving import connection, listener
 from oarlock.machine import encode_call, encode_close, encode_open
 from oarlock.tls.authority import Authority
 from oarlock.transport import parse_peer_url

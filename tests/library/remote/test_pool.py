@@ -13,10 +13,10 @@ import oarlock
 from oarlock import sync
 from oarlock.batteries import Dict, Queue
 from oarlock.host.concurrency.background import soon
-from oarlock.library.member import listener
 from oarlock.library.remote import lane, pool
 from oarlock.library.remote.messages import Submit
 from oarlock.library.remote.protocol import conversation
+from oarlock.library.serving import listener
 from oarlock.machine import encode_close
 from oarlock.machine.values.calls import Call, decode_call, encode_call, encode_decoded, encode_in_session
 from oarlock.tls.authority import Authority

@@ -10,8 +10,8 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Counter, Locks, Queue
-from oarlock.library.member import features
 from oarlock.library.remote.protocol import failover
+from oarlock.library.versions import features
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.server.processes import HOST
 from tests.library.remote.office import Office

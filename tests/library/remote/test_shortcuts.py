@@ -11,11 +11,11 @@ import pytest
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Counter
-from oarlock.library.member import reads
 from oarlock.library.remote import failover
 from oarlock.library.remote import link as link_module
 from oarlock.library.remote.messages import Result, WaitForLeader
 from oarlock.library.remote.protocol import conversation, read_cache
+from oarlock.library.serving import reads
 from tests.library.remote.office import Office
 from tests.polling import PATIENCE, eventually
 
@@ -96,7 +96,7 @@ async def test_a_cached_read_includes_own_writes_and_ends_at_its_bound(members, 
         assert result.pop("a") == count  # each caller has its own copy
     await replica.submit(replica.machine.hits.add, "a")
     assert await call(hits.query, Counter.get, "a") == 3
-    monkeypatch.setattr("oarlock.library.member.connection.Connection.notify", lambda *_: None)
+    monkeypatch.setattr("oarlock.library.serving.connection.Connection.notify", lambda *_: None)
     assert await call(hits.stale(LONG).query, Counter.copy) == {"a": 3}  # no read goes back
 
     await members.stop("a")
@@ -131,7 +131,7 @@ async def test_a_cached_read_includes_an_own_write_whose_result_was_unreadable(m
 
     await members.start(kind=swapping("a", "b"))
     client = await members.connect(kind=(older := swapping("c")))
-    monkeypatch.setattr("oarlock.library.member.connection.Connection.notify", lambda *_: None)
+    monkeypatch.setattr("oarlock.library.serving.connection.Connection.notify", lambda *_: None)
     await client.submit(client.machine.settings.set, "a", 0)  # opens the session
     assert await client.stale(LONG).query(older.total) == 0
     with pytest.raises(oarlock.UsageError, match="add ran"):

@@ -19,8 +19,8 @@ import pytest
 
 from oarlock import IncompatibleCode, StateMachine, command
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.consistency.code_identity import survey_code
 from oarlock.library.consistency.replay_check import state_sums
+from oarlock.library.versions.code_identity import survey_code
 from oarlock.machine import CaptureFailed, MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.snapshots.state_sums import LIVE, comparable, parse_sums

@@ -7,8 +7,8 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from oarlock.library.consistency import build_rules
-from oarlock.library.member.builds.rehearsal import Rehearsal
+from oarlock.library.builds import rules as build_rules
+from oarlock.library.deployment.rehearsal import Rehearsal
 from oarlock.machine.built_in.tenure import Build, Tenure
 from oarlock.raft import snapshots
 from oarlock.sim.campaigns.pool import CampaignStats

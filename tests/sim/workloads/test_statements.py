@@ -1,4 +1,4 @@
-"""Random SQLite commands under faults, and a planted bug against each rule of `oarlock.machine.executed`."""
+"""Random SQLite commands under faults, and a planted bug against each rule of `oarlock.machine.execution.on_leader`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from oarlock.machine.executed import applying, executor
+from oarlock.machine.execution.on_leader import applying, executor
 from oarlock.runtime.sequencer import Sequencer
 from oarlock.sim.campaigns.pool import CampaignStats
 from oarlock.sim.campaigns.worker import Outcome

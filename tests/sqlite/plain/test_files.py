@@ -10,7 +10,7 @@ import pytest
 
 import oarlock
 from oarlock.library.backups import read_backup
-from oarlock.library.consistency.replay import newest_snapshot
+from oarlock.library.past.replay import newest_snapshot
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite.plain.exporting import export
 from tests.sqlite.members import Follower, Leader, Script

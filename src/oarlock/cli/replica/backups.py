@@ -159,9 +159,9 @@ def _request_snapshot(data_dir: Path, timeout: float) -> None:
 
 def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
     from oarlock.library.backups import read_backup
-    from oarlock.library.consistency.past import Past
-    from oarlock.library.consistency.replay import newest_snapshot
     from oarlock.library.member.admin_requests import is_running, response_to
+    from oarlock.library.past.past import Past
+    from oarlock.library.past.replay import newest_snapshot
 
     build = None
     if is_running(data_dir):
@@ -201,10 +201,10 @@ def _restore(
 
     FILE can also be a plain SQLite file with the tables of the class in --machine. It is only read.
     """
-    from oarlock.library.backup_store.store import open_backup
+    from oarlock.library.backup.restore import plain_database, restore
+    from oarlock.library.backup.store import open_backup
     from oarlock.library.config_files import MemberFile, data_path, read_file
     from oarlock.library.identity import initial_members
-    from oarlock.library.restore import plain_database, restore
     from oarlock.ready.member import instantiate, load_machine
     from oarlock.ready.revocations import check_hosts
 
@@ -248,8 +248,8 @@ def warn_of(data_dir: Path, request: str, timeout: float) -> None:
 
 def show_backup(file: Path | str, *, as_json: bool = False) -> bool:
     """Verify and describe a backup of a `Replica`. Return False for a local file of another kind."""
-    from oarlock.library.backup_store.sites import Site
-    from oarlock.library.backup_store.store import open_backup
+    from oarlock.library.backup.sites import Site
+    from oarlock.library.backup.store import open_backup
     from oarlock.runtime.status import hexadecimal, moment
 
     try:

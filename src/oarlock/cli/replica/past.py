@@ -24,7 +24,18 @@ from oarlock.caching import cached_property
 from oarlock.cli.output import table
 from oarlock.cli.replica.backups import Write
 from oarlock.errors import DECODE_ERRORS, CommandFailed, IncompatibleCode, StorageError, UsageError
-from oarlock.library.consistency.logged_calls import (
+from oarlock.library.named.client.json_values import to_json
+from oarlock.library.named.state.steps import LoggedStep
+from oarlock.library.named.state.structures import Structures
+from oarlock.library.past.past import NAME_THE_CLASS, NeedsClass, Past, command_of
+from oarlock.library.past.points import (
+    boundary_at,
+    check_not_future,
+    describe_doubt,
+    index_of,
+    parse_point,
+)
+from oarlock.library.versions.logged_calls import (
     call_in,
     describe,
     executed_in,
@@ -32,24 +43,13 @@ from oarlock.library.consistency.logged_calls import (
     name_of,
     plain_result,
 )
-from oarlock.library.consistency.past import NAME_THE_CLASS, NeedsClass, Past, command_of
-from oarlock.library.consistency.points import (
-    boundary_at,
-    check_not_future,
-    describe_doubt,
-    index_of,
-    parse_point,
-)
-from oarlock.library.named.client.json_values import to_json
-from oarlock.library.named.state.steps import LoggedStep
-from oarlock.library.named.state.structures import Structures
 from oarlock.machine import CaptureFailed, MachineAdapter, StateMachine
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.built_in.sessions import MANAGEMENT
 from oarlock.machine.commands import CommandTable
 from oarlock.machine.encoding.graph import attributes
-from oarlock.machine.executed.entries import Executed, Subject
-from oarlock.machine.executed.executor import number_in
+from oarlock.machine.execution.on_leader.entries import Executed, Subject
+from oarlock.machine.execution.on_leader.executor import number_in
 from oarlock.machine.values.calls import Call, decode_call
 from oarlock.machine.versions import mark_of
 from oarlock.raft.types import COMMAND, Entry

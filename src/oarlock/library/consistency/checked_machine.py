@@ -15,8 +15,8 @@ from typing import Any
 from oarlock.errors import DiskFailure, IncompatibleCode, OarlockError, StorageError
 from oarlock.host.pauses import activity
 from oarlock.library.backups import read_backup, write_backup
-from oarlock.library.consistency.build_gate import BuildGate
-from oarlock.library.consistency.build_identity import identify_build
+from oarlock.library.builds.gate import BuildGate
+from oarlock.library.builds.identity import identify_build
 from oarlock.library.consistency.checksum_files import (
     DIRECTORY,
     ChecksumFiles,
@@ -24,11 +24,11 @@ from oarlock.library.consistency.checksum_files import (
     read_checksums,
     remove_checksums,
 )
-from oarlock.library.consistency.code_identity import Code, survey_code
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
-from oarlock.library.consistency.sender_checks import SenderChecks
 from oarlock.library.large_captures import LargeCapture, LargeCaptures
+from oarlock.library.versions.code_identity import Code, survey_code
+from oarlock.library.versions.sender_checks import SenderChecks
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.backends.objects import ObjectBackend

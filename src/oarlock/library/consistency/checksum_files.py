@@ -26,7 +26,7 @@ from zlib import crc32
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.library.consistency.code_identity import Code
+from oarlock.library.versions.code_identity import Code
 from oarlock.machine import Command
 from oarlock.machine.fingerprints import SUM_BYTES
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums

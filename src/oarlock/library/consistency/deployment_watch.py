@@ -19,8 +19,8 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import DIRECTORY
 from oarlock.library.consistency.checksum_messages import Deployed
-from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.in_thread import in_thread
+from oarlock.library.versions.peer_code import PeerCode
 from oarlock.raft import NodeId
 
 _log = logging.getLogger("oarlock.library")

@@ -27,9 +27,9 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
 from oarlock.library.consistency.checksum_files import RecordedChecksums
-from oarlock.library.consistency.code_identity import Code
-from oarlock.library.consistency.code_rules import ReplayDiffers
 from oarlock.library.consistency.extension_checksums import extension_sums
+from oarlock.library.versions.code_identity import Code
+from oarlock.library.versions.code_rules import ReplayDiffers
 from oarlock.machine import CaptureFailed, Command, MachineAdapter
 from oarlock.machine.built_in.extensions import ENABLE
 from oarlock.machine.encoding.pydantic_models import encode_value

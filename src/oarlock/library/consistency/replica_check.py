@@ -42,14 +42,14 @@ from oarlock.library.consistency.checksum_messages import (
     StateChecksums,
     Suspect,
 )
-from oarlock.library.consistency.code_rules import Obstacle
 from oarlock.library.consistency.deployment_watch import DeploymentWatch
 from oarlock.library.consistency.extension_checksums import extension_sums, mark_disabled
-from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replay_check import NAMES_MAX, state_sums
 from oarlock.library.in_thread import in_thread
 from oarlock.library.large_captures import LargeCaptures
+from oarlock.library.versions.code_rules import Obstacle
+from oarlock.library.versions.peer_code import PeerCode
 from oarlock.machine import CaptureFailed
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES
 from oarlock.machine.snapshots.state_sums import (

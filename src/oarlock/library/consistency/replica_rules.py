@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from oarlock.library.consistency.checksum_messages import ResultChecksums, StateChecksums
-from oarlock.library.consistency.code_rules import is_quorum
+from oarlock.library.versions.code_rules import is_quorum
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.fingerprints import Fingerprints, conflict, first_conflict
 from oarlock.machine.snapshots.state_sums import BYTES, LIVE, ParsedSums, SumKey, comparable, parse_key

@@ -20,14 +20,14 @@ from oarlock.host.addresses import advertised_urls, is_loopback, parse_peer_url
 from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.background import allow_at_exit
-from oarlock.library.backup_store.settings import Backups
+from oarlock.library.backup.settings import Backups
+from oarlock.library.backup.source import StoreSource
 from oarlock.library.config_files import Credentials
 from oarlock.library.connections import connection_problem
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import DEFAULT_TOKEN, BootstrapArguments
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.argument_warnings import warn_about_cluster, warn_if_loopback
-from oarlock.library.member.backup_source import StoreSource
 from oarlock.library.member.handover import when_released
 from oarlock.library.member.listed_address import listed_host
 from oarlock.library.member.monitoring import MoreMetrics, serve_pages

@@ -15,18 +15,18 @@ from oarlock.errors import OarlockError
 from oarlock.library.access import Access
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.new_members import send_snapshots_to_new_members
-from oarlock.library.consistency.peer_code import PeerCode
+from oarlock.library.deployment.deployment import Deployment
 from oarlock.library.large_captures import LargeCaptures
-from oarlock.library.member.builds.deployment import Deployment
-from oarlock.library.member.features import Features, Restored
-from oarlock.library.member.frontend import Frontend
-from oarlock.library.member.listener import RemoteService
 from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.member.tasks import Tasks
 from oarlock.library.security import ServeSettings
+from oarlock.library.serving.frontend import Frontend
+from oarlock.library.serving.listener import RemoteService
+from oarlock.library.versions.features import Features, Restored
+from oarlock.library.versions.peer_code import PeerCode
+from oarlock.library.versions.peer_table import PeerTable
+from oarlock.library.versions.rollout import Rollout
 from oarlock.machine import Command, MachineAdapter
-from oarlock.runtime.peer_table import PeerTable
-from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import BackupStatus, MachineStatus
 

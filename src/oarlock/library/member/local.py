@@ -34,26 +34,26 @@ from oarlock.library.access import (
     QueryCall,
 )
 from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
-from oarlock.library.backup_store.places import check_usable_here
+from oarlock.library.backup.places import check_usable_here
+from oarlock.library.backup.row_check import RowCheck
+from oarlock.library.backup.schedule import BackupSchedule
 from oarlock.library.backups import BackupFile, back_up, check_target
 from oarlock.library.changes import StateChange
 from oarlock.library.connections import setup_problem
 from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.assembly import Assembly
-from oarlock.library.member.backup_schedule import BackupSchedule
 from oarlock.library.member.components import Components
 from oarlock.library.member.failure_log import FailureLog
-from oarlock.library.member.features import Restored
-from oarlock.library.member.feed import CommandFeed
-from oarlock.library.member.frontend import Frontend
 from oarlock.library.member.reachability import Reachability
-from oarlock.library.member.row_check import RowCheck
 from oarlock.library.members import unseated
 from oarlock.library.methods import Methods
 from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_state
 from oarlock.library.remote.protocol.caller import GRACE_SECONDS
+from oarlock.library.serving.feed import CommandFeed
+from oarlock.library.serving.frontend import Frontend
 from oarlock.library.source_code import code_of, source_files
+from oarlock.library.versions.features import Restored
 from oarlock.machine import MachineAdapter, prepare_query, run_query
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.commands import CommandTable

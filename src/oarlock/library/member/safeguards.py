@@ -13,10 +13,7 @@ from oarlock.errors import IncompatibleCode, OarlockError, Stopped, StorageError
 from oarlock.host.timeouts import wait_for
 from oarlock.library.consistency.chance_in_commands import warn_of_chance
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.consistency.code_rules import Obstacle, obstacle_of
 from oarlock.library.consistency.deployment_watch import DeploymentWatch
-from oarlock.library.consistency.peer_code import PeerCode
-from oarlock.library.consistency.refusals import refusal_of
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
@@ -24,13 +21,16 @@ from oarlock.library.member.abandoned_jobs import AbandonedJobs
 from oarlock.library.member.admin_requests import serve_requests
 from oarlock.library.member.causes import decode_cause, encode_cause
 from oarlock.library.member.databases_of_0_7 import conversion_warning, until_converted
-from oarlock.library.member.features import Features
 from oarlock.library.member.snapshot_timing import SnapshotTiming
 from oarlock.library.member.sqlite_versions import SqliteVersions
 from oarlock.library.member.tasks import Tasks
-from oarlock.machine.executed.entries import Diverged
+from oarlock.library.versions.code_rules import Obstacle, obstacle_of
+from oarlock.library.versions.features import Features
+from oarlock.library.versions.peer_code import PeerCode
+from oarlock.library.versions.refusals import refusal_of
+from oarlock.library.versions.rollout import Rollout
+from oarlock.machine.execution.on_leader.entries import Diverged
 from oarlock.raft import NodeId
-from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import MachineStatus
 

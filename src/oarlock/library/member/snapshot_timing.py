@@ -8,10 +8,10 @@ from pathlib import Path
 
 from oarlock.errors import OarlockError, Stopped, StorageError
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.consistency.peer_code import PeerCode
 from oarlock.library.consistency.replica_check import ReplicaCheck
-from oarlock.library.member.features import Features
 from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
+from oarlock.library.versions.features import Features
+from oarlock.library.versions.peer_code import PeerCode
 from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
 from oarlock.machine.levels import Since
 from oarlock.machine.snapshots.advice import NEEDS_UPGRADE

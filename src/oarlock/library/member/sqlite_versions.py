@@ -10,7 +10,7 @@ import logging
 
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.replay_check import warn_of_other_sqlite
-from oarlock.library.consistency.sender_checks import CodeReport
+from oarlock.library.versions.sender_checks import CodeReport
 from oarlock.monitoring.sqlite_findings import MIXED_SQLITE, STOP_ALL
 from oarlock.raft import NodeId
 from oarlock.runtime.leader_changes import member_name

@@ -12,8 +12,8 @@ from oarlock.errors import UsageError
 from oarlock.host.web_servers import is_under_gunicorn
 from oarlock.library.access import ClusterView
 from oarlock.library.applied_commands import CommandBatch
-from oarlock.library.backup_store.places import shown
-from oarlock.library.backup_store.settings import Backups
+from oarlock.library.backup.places import shown
+from oarlock.library.backup.settings import Backups
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import Result

@@ -19,11 +19,11 @@ from oarlock.errors import DECODE_ERRORS, Busy, Stopped, UsageError
 from oarlock.host.descriptors import open_files_max
 from oarlock.host.forks import keep_from_children
 from oarlock.library.access import ClusterView
-from oarlock.library.member.connection import Connection
-from oarlock.library.member.listener import OPTIONAL_SESSIONS_BELOW
 from oarlock.library.member.local import LocalAccess
-from oarlock.library.member.service import Service
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, Listen, ListenerRequest, encode, frame
+from oarlock.library.serving.connection import Connection
+from oarlock.library.serving.listener import OPTIONAL_SESSIONS_BELOW
+from oarlock.library.serving.service import Service
 from oarlock.library.shared.messages import Hello, StatusUpdate, decode_greeting
 from oarlock.library.source_code import code_of
 from oarlock.machine.levels import LEVEL

@@ -13,7 +13,7 @@ from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.evolution.nodes import Types
-from oarlock.machine.executed.entries import Effects, Executed
+from oarlock.machine.execution.on_leader.entries import Effects, Executed
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import Capture, Command
 from oarlock.machine.snapshots.format import DecodedSnapshot
@@ -54,7 +54,7 @@ class Draft(Protocol):
 
 
 class StatementLog(Protocol):
-    """A database's part in `oarlock.machine.executed`. Its methods can raise `DiskFailure`."""
+    """A database's part in `oarlock.machine.execution.on_leader`. Its methods can raise `DiskFailure`."""
 
     def draft(self, should_stop: Callable[[], bool]) -> AbstractContextManager[Draft]: ...
 

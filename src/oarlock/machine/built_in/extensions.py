@@ -5,7 +5,7 @@ method. The snapshots and checksums of existing classes, including subclasses of
 therefore unaffected.
 
 So are the feature level (see `oarlock.machine.levels`) and the *epoch*, which separates a restored or
-recovered cluster from its source. See `oarlock.library.member.features` for when both are logged.
+recovered cluster from its source. See `oarlock.library.versions.features` for when both are logged.
 """
 
 from __future__ import annotations

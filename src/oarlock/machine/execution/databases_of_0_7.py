@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from oarlock.machine.commands import BoundCommand
 from oarlock.machine.dispatcher import Dispatcher
-from oarlock.machine.executed.applying import OnLeader
 from oarlock.machine.execution.on_every_member import DecodeUsual, OnEveryMember
+from oarlock.machine.execution.on_leader.applying import OnLeader
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import Command
 from oarlock.machine.values.usual_calls import UsualCalls

@@ -11,13 +11,13 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Any, cast
 
 from oarlock.errors import IncompatibleCode
-from oarlock.library.consistency.logged_calls import executed_command_in, plain_result
+from oarlock.library.versions.logged_calls import executed_command_in, plain_result
 from oarlock.machine import Command, MachineAdapter
 from oarlock.machine.backends.base import StatementLog
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.extensions import encode_enable
-from oarlock.machine.executed.entries import Diverged, Executed
-from oarlock.machine.executed.executor import Batch, Executor, as_logged
+from oarlock.machine.execution.on_leader.entries import Diverged, Executed
+from oarlock.machine.execution.on_leader.executor import Batch, Executor, as_logged
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import Call
 from oarlock.sim.machine_tests.canonical_form import show
@@ -25,7 +25,7 @@ from oarlock.sim.machine_tests.execution_history import ROW_ORDER, ExecutionHist
 from oarlock.sim.machine_tests.fake_environment import FakeEnvironment
 
 if TYPE_CHECKING:
-    from oarlock.library.consistency.repeated_calls import CallRepeater, Run
+    from oarlock.library.past.repeated_calls import CallRepeater, Run
     from oarlock.sim.machine_tests.upgrades import CommonState
     from oarlock.sqlite.backend import SqliteBackend
 
@@ -90,7 +90,7 @@ def compare_classes(
         Finding: The classes treat a call differently.
     """
     # These are imported late, because a Python may lack `sqlite3`.
-    from oarlock.library.consistency.repeated_calls import CallRepeater
+    from oarlock.library.past.repeated_calls import CallRepeater
     from oarlock.sqlite.schema import check_unedited
 
     try:

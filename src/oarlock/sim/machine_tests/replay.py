@@ -26,7 +26,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.library.consistency.logged_calls import executed_in
+from oarlock.library.versions.logged_calls import executed_in
 from oarlock.machine import Command, MachineAdapter, StateMachine
 from oarlock.sim.machine_tests.canonical_form import Canonical, digest
 from oarlock.sim.machine_tests.execution_history import (

@@ -17,7 +17,9 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import CommandFailed, IncompatibleCode, OarlockError, UsageError, WrongVersion
-from oarlock.library.consistency.logged_calls import executed_in
+from oarlock.library.versions.logged_calls import executed_in
+from oarlock.library.versions.peer_table import PeerTable
+from oarlock.library.versions.rollout import Rollout
 from oarlock.machine import (
     Capture,
     Command,
@@ -31,10 +33,8 @@ from oarlock.machine import (
 from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.declare import kind_of
 from oarlock.machine.direct_calls import Transactional
-from oarlock.machine.executed.entries import Fault, Subject
+from oarlock.machine.execution.on_leader.entries import Fault, Subject
 from oarlock.machine.versions import SWITCH, NewerVersion
-from oarlock.runtime.peer_table import PeerTable
-from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster

@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any, cast
 
 from oarlock.library.member.components import Components
-from oarlock.library.member.features import Restored
 from oarlock.library.security import ServeSettings
+from oarlock.library.versions.features import Restored
 from oarlock.machine import Capture, Command, MachineAdapter
 from oarlock.node.source import SOURCE, read_source
 from oarlock.runtime.abilities import Abilities

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from oarlock.errors import OarlockError
-from oarlock.library.member.frontend import Frontend
+from oarlock.library.serving.frontend import Frontend
 from oarlock.machine import Machine, MachineAdapter, StateMachine, command, encode_call
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.snapshots.census import Slicing

@@ -19,7 +19,7 @@ from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.declare import upgrades_of
 from oarlock.machine.encoding.graph import attributes
-from oarlock.machine.executed.executor import as_logged
+from oarlock.machine.execution.on_leader.executor import as_logged
 from oarlock.machine.levels import Since
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite.backend import SqliteBackend

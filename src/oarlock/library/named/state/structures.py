@@ -166,7 +166,7 @@ class Structures(QueueCommands, ConsumerCommands):
         return Outcome(run_all(self, prepared), [])
 
     def __oarlock_growth__(self, call: Call) -> int:
-        """Return how much a command would add now: see `oarlock.library.member.disk_limit`."""
+        """Return how much a command would add now: see `oarlock.library.serving.disk_limit`."""
         draft = Draft(self)
         try:
             if call.name == "transaction":

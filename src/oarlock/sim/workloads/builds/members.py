@@ -12,7 +12,7 @@ from typing import Any
 
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.library.access import QueryCall
-from oarlock.library.consistency.logged_calls import call_in
+from oarlock.library.versions.logged_calls import call_in
 from oarlock.machine import Command, InThread, Machine, MachineAdapter, StateMachine, TakesLong, encode_call
 from oarlock.machine.built_in.tenure import Build, runs_application
 from oarlock.machine.declare import kind_of

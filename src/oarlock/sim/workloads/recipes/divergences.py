@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 
 from oarlock.errors import RequestError
-from oarlock.library.consistency.code_rules import is_quorum
+from oarlock.library.versions.code_rules import is_quorum
 from oarlock.sim.checks.history import Recorder
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.plan import Divergence

@@ -9,7 +9,6 @@ from itertools import count, cycle
 from pathlib import Path
 from typing import Any, cast
 
-from oarlock.library.member.listener import RemoteService
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.client import Cluster as NamedClient
@@ -17,6 +16,7 @@ from oarlock.library.remote.client import RemoteAccess, RemoteClient
 from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.remote.interface import Interface
 from oarlock.library.security import ServeSettings
+from oarlock.library.serving.listener import RemoteService
 from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.machine.built_in.cleanup import STEP
 from oarlock.runtime.runtime import Runtime

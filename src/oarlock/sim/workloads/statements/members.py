@@ -18,16 +18,16 @@ from unittest.mock import patch
 import msgspec
 
 from oarlock.errors import CommandFailed, IncompatibleCode, UsageError
-from oarlock.library.member.features import Features
+from oarlock.library.versions.features import Features
 from oarlock.machine import Command, Machine, StateMachine
-from oarlock.machine.executed.entries import (
+from oarlock.machine.execution.on_leader.entries import (
     EXECUTED_PREFIX,
     FRAGMENT_PREFIX,
     Subject,
     decode_executed,
     decode_fragment,
 )
-from oarlock.machine.executed.executor import Batch
+from oarlock.machine.execution.on_leader.executor import Batch
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import NewerVersion

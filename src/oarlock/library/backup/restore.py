@@ -1,0 +1,127 @@
+"""`restore`: creates a member of a new cluster from the backup of a `Replica`, or from a SQLite file."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
+from hashlib import blake2b
+from pathlib import Path
+from typing import cast
+
+from oarlock.library.backup.store import open_backup
+from oarlock.library.backups import BackupFile
+from oarlock.library.identity import BootstrapArguments, cluster_id, either_token
+from oarlock.machine import StateMachine
+from oarlock.node.ports import Bootstrap
+from oarlock.node.restore import TERM, begin_after, create_directory, store_snapshot
+from oarlock.node.source import write_source
+from oarlock.raft.types import Configuration, Snapshot
+from oarlock.storage import DataDir, RealFiles
+
+_SQLITE_MAGIC = b"SQLite format 3\0"
+
+
+def restore(
+    backup: Path | str,
+    data_dir: Path | str,
+    *,
+    name: str,
+    initial_cluster: Mapping[str, str] | str,
+    token: str = "oarlock",
+    cluster_token: str | None = None,
+    machine: StateMachine | None = None,
+) -> int:
+    """Create the data directory of one member of a new cluster from a backup or a SQLite file.
+
+    Call this function for each member with the same file, `initial_cluster` and `cluster_token`. Then start
+    each `Replica` with these arguments. Members of the old cluster cannot join the new one. This function
+    blocks.
+
+    Clients continue with the new cluster. Their locks, jobs and sessions end, and fencing tokens continue
+    above all earlier ones.
+
+    Args:
+        backup: A file from `Replica.backup` or `Backups`, as a path or a URL of fsspec. It can also be the
+            path of a plain SQLite file, which is only read.
+        data_dir: A new or empty directory.
+        token: A legacy name of `cluster_token`.
+        machine: For a plain SQLite file, an instance of the `SqliteMachine` that has its tables.
+
+    Returns:
+        The index of the last entry that the backup includes.
+
+    Raises:
+        UsageError: An argument is invalid, the directory is not empty, or the file does not fit the class.
+        StorageError: The backup is damaged, or the disk is full.
+    """
+    token = either_token(token, cluster_token)
+    origin = BootstrapArguments.of(name, token, initial_cluster or {}, None, None)
+    if (database := plain_database(backup)) is not None:
+        return _restore_database(database, machine, Path(data_dir), origin)
+    return restore_member(open_backup(backup), Path(data_dir), origin)
+
+
+def restore_member(
+    backup: BackupFile, data_dir: Path, origin: BootstrapArguments, beside: Collection[str] = ()
+) -> int:
+    """Do the work of `restore`, in a directory that may already contain the names in `beside`."""
+    digest = blake2b()
+
+    def chunks() -> Iterator[bytes]:
+        for chunk in backup.chunks():
+            digest.update(chunk)
+            yield chunk
+
+    def build(path: Path) -> None:
+        _fill(path, origin, backup.snapshot, digest.hexdigest, chunks())
+
+    create_directory(data_dir, build, label="data_dir", beside=beside)
+    return backup.snapshot.index
+
+
+def plain_database(source: Path | str) -> Path | None:
+    """Return the path of a local SQLite file; None for anything else."""
+    path = Path(str(source).removeprefix("file://"))
+    with suppress(OSError):  # Opening it as a backup reports the error.
+        if path.is_file():
+            with path.open("rb") as file:
+                return path if file.read(len(_SQLITE_MAGIC)) == _SQLITE_MAGIC else None
+    return None
+
+
+def _restore_database(database: Path, machine: object, data_dir: Path, origin: BootstrapArguments) -> int:
+    from oarlock.sqlite.plain.importing import imported  # Some Pythons have no `sqlite3`.
+
+    saved = Snapshot(1, TERM, Configuration())
+
+    def build(path: Path) -> None:
+        with imported(database, machine, data_dir) as (digest, chunks):
+            _fill(path, origin, saved, lambda: digest, chunks)
+
+    create_directory(data_dir, build, label="data_dir")
+    return saved.index
+
+
+def _fill(
+    path: Path,
+    origin: BootstrapArguments,
+    saved: Snapshot,
+    digest: Callable[[], str],
+    chunks: Iterator[bytes],
+) -> None:
+    """Build a data directory. Its IDs depend on the state's `digest`, which is known after the last chunk."""
+    bootstrap = cast(Bootstrap, origin.bootstrap)  # never None without `join`
+    snapshot = Snapshot(saved.index, TERM, bootstrap.configuration, saved.index, saved.time)
+    files, incoming = RealFiles(), path / "incoming"
+    files.make_dir(path)
+    files.make_dir(incoming)
+    store_snapshot(incoming, snapshot, chunks)
+    # The same on all members, but only if they restore the same state.
+    ids = cluster_id(f"{bootstrap.cluster_id} {saved.index}", [digest()]), bootstrap.member_id
+    directory = DataDir.open(path, cluster_id=ids[0], member_id=ids[1])
+    try:
+        files.rename(incoming, directory.snapshots_dir)
+        begin_after(directory, snapshot, *ids)
+        write_source(files, path, ids[0], saved.configuration.history)
+    finally:
+        directory.close(clean=True)

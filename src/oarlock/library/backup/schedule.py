@@ -1,0 +1,407 @@
+"""`BackupSchedule`: writes a backup whenever the store lacks a recent one.
+
+The store is the only record of the schedule, so nothing is logged, and nothing has to be handed over. Every
+member looks at it. When a backup is due, they take their turns a moment apart, and hold back while one says
+that it is writing. So a member that stands by, cannot reach the store or runs an earlier release is passed
+over. Turns only save work: two members that write at once do no harm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+
+import msgspec
+
+from oarlock.errors import Busy, StorageError
+from oarlock.host.clock import monotonic
+from oarlock.library.backup.catalog import Catalog, Listed
+from oarlock.library.backup.places import StoreFailure
+from oarlock.library.backup.settings import Backups
+from oarlock.library.backup.sharing import Sharing
+from oarlock.library.backup.sites import Site
+from oarlock.library.backup.store import BackupStore
+from oarlock.library.backups import BackupFile
+from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.identity import BootstrapArguments
+from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.node.history import landmark_at, logged_id
+from oarlock.node.rules import State
+from oarlock.raft import NodeId
+from oarlock.raft.types import StoredSnapshot
+from oarlock.runtime.peer_messages import send, subscribe
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.status import BackupStatus
+from oarlock.storage.snapshot_file import Label
+
+_log = logging.getLogger("oarlock.library")
+
+LOOK_SECONDS = 60.0
+"""The longest time between two listings. An idle cluster, too, has to notice that its backup is gone."""
+_NEWS_SECONDS = 3.0
+"""The time between two listings while another member reports a backup that this one has not found."""
+_MEMORY_SECONDS = 4 * LOOK_SECONDS
+"""How long a member is taken to have another location, after its last report."""
+_TICK_SECONDS, _TICK_SECONDS_MIN = 0.5, 0.05
+_TURN_TICKS = 4
+"""The distance between two members' turns, and for how long one holds back after another has spoken."""
+FAILURE_SECONDS = 10.0
+"""A store that fails for a shorter time raises no alarm."""
+_RETRY_SECONDS, _RETRY_SECONDS_MAX = 5.0, 600.0
+GRACE_SECONDS_MIN, _GRACE_SECONDS_MAX = 10.0, 3600.0
+"""A backup may take one period, within these limits, before it is overdue."""
+_SKEW_SECONDS = 60.0
+_DATE = "%Y%m%dT%H%M%SZ"
+
+
+class Writing(msgspec.Struct, frozen=True, tag="backup"):
+    """An out-of-band message that a member repeats while it writes a backup."""
+
+
+class Found(msgspec.Struct, frozen=True, tag="backup-found"):
+    """An out-of-band message with the cluster's newest backup in a member's latest listing."""
+
+    name: str
+    may_found: bool = True
+
+
+class BackupSchedule:
+    """One member's part in the scheduled backups.
+
+    Args:
+        take_snapshot: Returns a snapshot with every command that was acknowledged before the call. If its
+            argument is true, the commands that this member has applied are enough.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        machine: CheckedMachine,
+        settings: Backups,
+        origin: BootstrapArguments,
+        take_snapshot: Callable[[bool], Awaitable[BackupFile]],
+    ) -> None:
+        self._runtime = runtime
+        self._machine = machine
+        self._settings = settings
+        self._origin = origin
+        self._take_snapshot = take_snapshot
+        self._store = BackupStore(str(settings.location))
+        self._tick = max(min(_TICK_SECONDS, settings.every / 10), _TICK_SECONDS_MIN)
+        self._catalog = Catalog(())
+        self._newest: Listed | None = None
+        """This history's newest backup, unless a restore would not get this cluster's state from it."""
+        self._content: StoredSnapshot | None = None
+        self._covered = 0
+        """The index up to which the state is known to be that of the newest backup."""
+        self._written_at = self._looked_at = self._heard_at = -math.inf
+        self._due_since: float | None = None
+        self._is_writing = False
+        self._write_pause = self._retry_at = 0.0
+        """The pause is 0 unless this member has failed to write the backup that is due."""
+        self._problem = self._conflict = self._mistake = self._unpruned = ""
+        self._failing_since = self._misplaced_since = math.inf
+        self._failed_at = self._began = monotonic()
+        self._is_stranger = False
+        """Whether this cluster was founded empty, and the location only has the backups of others."""
+        self._is_unprotected = False
+        """What the log has last said."""
+        self._sharing = Sharing(_MEMORY_SECONDS)
+        self._may_found: dict[NodeId, bool] = {}
+        self._compared: tuple[str, ...] = ()
+        """The listing that `_site_conflict` is about."""
+        self._site_conflict = ""
+        subscribe(runtime, Writing | Found, self._hear)
+
+    def _hear(self, sender: NodeId, message: Writing | Found) -> None:
+        if isinstance(message, Found):
+            self._sharing.hear(sender, message.name)
+            self._may_found[sender] = message.may_found
+        else:
+            self._heard_at = monotonic()
+
+    def status(self) -> BackupStatus:
+        return BackupStatus(
+            location=self._store.name,
+            newest="" if self._newest is None else self._newest.name,
+            overdue=self._unprotected(),
+            writing=self._is_writing,
+            problem=self._mistake or self._problem or self._unpruned,
+            conflict=self._conflict,
+        )
+
+    def _unprotected(self) -> float:
+        """Return for how long a restore could not be relied on to bring back a recent state."""
+        since = self._misplaced_since
+        if self._failed_at >= self._failing_since + FAILURE_SECONDS:
+            since = min(since, self._failing_since)
+        return max(self._overdue(), monotonic() - since)
+
+    def _overdue(self) -> float:
+        grace = min(max(self._settings.every, GRACE_SECONDS_MIN), _GRACE_SECONDS_MAX)
+        return 0.0 if self._due_since is None else max(monotonic() - self._due_since - grace, 0.0)
+
+    async def run(self) -> None:
+        """Keep the schedule until cancelled. No failure of a backup stops the member."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._work())
+                while True:  # This goes on while the store hangs.
+                    self._note_if_due()
+                    self._log_change()
+                    if self._is_writing and not self._store.is_silent:
+                        send(self._runtime, Writing(), self._runtime.others)
+                    await asyncio.sleep(self._tick)
+        finally:
+            self._store.close()
+
+    def _log_change(self) -> None:
+        was_unprotected, self._is_unprotected = self._is_unprotected, bool(self._unprotected())
+        has_logged_cause = self._conflict or self._mistake or self._problem
+        if self._is_unprotected and not (was_unprotected or has_logged_cause):
+            _log.warning("a backup is overdue: it is still being written, or no member can take it")
+        elif was_unprotected and not self._is_unprotected:
+            _log.warning("the backups in %s are in order again", self._store.name)
+
+    def _note_if_due(self) -> None:
+        adapter = self._machine.adapter
+        last_run = adapter.last_run.copy()  # A worker thread may be applying commands.
+        # A restore ends all locks and sessions, so their renewals are not worth a backup.
+        changes = [index for name, index in last_run.items() if not name.startswith(BUILT_IN)]
+        # A member that stands by cannot compare what it has loaded. A stranger may have loaded an empty
+        # state, whose backup would turn off the restore of the real one.
+        if self._machine.gate.is_in_force and not self._is_stranger:
+            changes.append(adapter.replaced_at)
+        has_changed = max(changes, default=0) > self._covered
+        if not has_changed or monotonic() < self._written_at + self._settings.every:
+            self._due_since = None
+        elif self._due_since is None:
+            self._due_since = monotonic()
+
+    async def _work(self) -> None:
+        runtime, every, pause = self._runtime, self._settings.every, 0.0
+        tried_at = -math.inf
+        while not (runtime.failed.done() or runtime.removed.done()):
+            is_founding = not logged_id(runtime.raft) and self._catalog.newest() and not self._is_stranger
+            has_news = is_founding or self._sharing.has_news(self._catalog)
+            seconds = pause or (_NEWS_SECONDS if has_news else LOOK_SECONDS)
+            if (self._has_turn() and not pause) or monotonic() >= tried_at + min(every, seconds):
+                try:
+                    await self._look()
+                    pause = 0.0
+                except Exception as error:
+                    self._note_failure(error)
+                    pause = min(2 * pause or _RETRY_SECONDS, LOOK_SECONDS)
+                else:
+                    await self._write_in_turn()
+                tried_at = monotonic()
+            await asyncio.sleep(self._tick)
+
+    async def _write_in_turn(self) -> None:
+        """Write a backup if it is this member's turn. A failure counts until any member has written one."""
+        if self._has_turn():
+            try:
+                await self._write()
+                self._write_pause = 0.0
+            except Exception as error:
+                self._note_failure(error)
+                pause = min(2 * self._write_pause or _RETRY_SECONDS, self._settings.every, _RETRY_SECONDS_MAX)
+                # Each of the others gets its turn first, because only this member may have the problem.
+                turns = (len(self._runtime.others) + 2) * _TURN_TICKS * self._tick
+                self._write_pause, self._retry_at = pause, monotonic() + max(pause, turns)
+        if not self._write_pause or self._due_since is None:
+            self._problem, self._failing_since, self._write_pause = "", math.inf, 0.0
+
+    def _note_failure(self, error: Exception) -> None:
+        if str(error) != self._problem:
+            _log.warning("the scheduled backups have a problem, and are retried: %s", error)
+        self._problem = str(error)
+        # An election or a deployment only delays a backup, which shows once it is overdue.
+        if isinstance(error, StorageError):
+            self._failed_at = monotonic()
+            self._failing_since = min(self._failing_since, self._failed_at)
+
+    def _has_turn(self) -> bool:
+        runtime, machine = self._runtime, self._machine
+        if self._due_since is None or not (machine.is_verified and machine.gate.may_snapshot):
+            return False
+        if self._write_pause and monotonic() < self._retry_at:
+            return False
+        if machine.gate.is_unmigrated and not self._overdue():
+            return False
+        # A snapshot that the majority's code cannot read would hinder a rollback.
+        is_canary = machine.adapter.backend.provisional or machine.adapter.backend.awaits_peers
+        if (is_canary or not (runtime.leader_id and logged_id(runtime.raft))) and not self._overdue():
+            return False
+        members = [runtime.node_id, *filter(runtime.is_connected, runtime.others)]
+        members.sort(key=lambda each: (each == runtime.leader_id, each))  # The leader has the most to do.
+        turn = _TURN_TICKS * self._tick
+        free_since = max(self._due_since, self._heard_at + turn)
+        return monotonic() >= free_since + members.index(runtime.node_id) * turn
+
+    async def _look(self) -> None:
+        """Find out which backup this cluster has."""
+        store, reports = self._store, self._sharing.take_reports()
+        catalog = await store.call(store.catalog)
+        while True:
+            try:
+                return await self._examine(catalog, reports)
+            except StoreFailure:
+                # Another member may have pruned a backup since the listing.
+                read, catalog, reports = catalog.ends(), await store.call(store.catalog), {}
+                if all(each.name in catalog.names for each in read):
+                    raise
+
+    async def _examine(self, catalog: Catalog, reports: dict[NodeId, str]) -> None:
+        store, self._catalog = self._store, catalog
+        newest = catalog.newest_of(logged_id(self._runtime.raft))
+        if newest is not None:
+            send(self._runtime, Found(newest.name, self._origin.may_found), self._runtime.others)
+        self._sharing.compare(reports, catalog, monotonic())
+        self._is_stranger = newest is None and catalog.newest() is not None and self._was_founded_empty()
+        mistake = self._describe_unshared() or self._describe_lack_of_founders()
+        self._note_misplaced(await self._find_conflict(newest), mistake)
+        if newest is None or await self._is_misleading(newest):
+            self._adopt(None, None)
+        else:
+            content = await store.call(store.content_of, newest)
+            self._adopt(newest if content else None, content)
+        self._looked_at = monotonic()
+
+    def _was_founded_empty(self) -> bool:
+        status = self._runtime.status()
+        if status.history is None or status.history.origin != "bootstrap":
+            return False
+        # A member that has only lost its disk bootstraps, too, until its cluster replaces it.
+        is_waiting = status.state == State.BOOTSTRAPPING and monotonic() > self._began + FAILURE_SECONDS
+        return is_waiting or bool(logged_id(self._runtime.raft))
+
+    async def _find_conflict(self, newest: Listed | None) -> str:
+        """Return why this member would refuse the newest backup, had all members lost their data."""
+        store, catalog, origin = self._store, self._catalog, self._origin
+        if self._is_stranger and (other := catalog.newest()):
+            return f"{store.name} has {other.name}, but this member's cluster began empty, and not from that"
+        # A cluster that has just moved is not in doubt for long, and a member that only joins never restores.
+        if newest is None or newest != catalog.newest() or not origin.may_found:
+            return catalog.conflict() and f"{store.name} {catalog.conflict()}"
+        if self._compared != catalog.names:  # Comparing the sites reads two backups of each history.
+            self._site_conflict = await store.call(store.conflict, catalog, Site.of_member(origin))
+            self._compared = catalog.names
+        return self._site_conflict
+
+    def _describe_unshared(self) -> str:
+        for member, name in sorted(self._sharing.apart().items()):
+            if (other := self._runtime.configuration.member(member)) is not None:
+                return (
+                    f"the members do not share the location {self._store.name}: {other.label} has {name} in "
+                    "its own, which this member does not find. Give all members the same URL, such as "
+                    "s3://bucket/shop, or a directory that all hosts have mounted"
+                )
+        return ""
+
+    def _describe_lack_of_founders(self) -> str:
+        runtime = self._runtime
+        if runtime.node_id not in runtime.configuration.ids:  # It has just joined, and lacks the members.
+            return ""
+        others = (self._may_found.get(each, True) for each in runtime.others)
+        if not self._settings.restore or self._origin.may_found or any(others):
+            return ""
+        return (
+            "restore=True has no effect, because all members only have `join`, as after `oarlock replica "
+            "remove`. After the loss of all data, use `oarlock replica restore --initial-cluster`. To accept "
+            "that, turn restore off"
+        )
+
+    def _note_misplaced(self, conflict: str, mistake: str) -> None:
+        if conflict and not self._conflict:
+            _log.warning(
+                "%s. If a cluster has begun empty by mistake, stop its members, move their data directories "
+                "and its backups away, and start them again. Otherwise, give each cluster a location of its "
+                "own",
+                conflict,
+            )
+        if mistake and not self._mistake:
+            _log.warning("%s", mistake)
+        self._conflict, self._mistake = conflict, mistake
+        self._misplaced_since = min(self._misplaced_since, monotonic()) if conflict or mistake else math.inf
+
+    async def _is_misleading(self, newest: Listed) -> bool:
+        """Whether a restore would take a copy's state for this cluster's. A new backup reveals that."""
+        if newest.log_index > self._runtime.commit_index and self._machine.is_verified:
+            await self._runtime.barrier()
+            return newest.log_index > self._runtime.commit_index
+        return self._catalog.has_successor(newest)
+
+    def _adopt(self, newest: Listed | None, content: StoredSnapshot | None) -> None:
+        if newest is None:
+            self._covered, self._written_at = 0, -math.inf
+        elif newest != self._newest:
+            # A backup that has appeared since the last look is no older than that, whatever its date says.
+            earliest = self._looked_at if self._newest and newest > self._newest else -math.inf
+            self._covered, self._written_at = newest.log_index, max(monotonic() - _age_of(newest), earliest)
+            self._due_since, self._write_pause = None, 0.0
+        self._newest, self._content = newest, content
+        self._note_if_due()
+
+    async def _write(self) -> None:
+        self._is_writing = True
+        send(self._runtime, Writing(), self._runtime.others)
+        try:
+            if not (history := logged_id(self._runtime.raft)):
+                raise Busy("the cluster has no history ID yet, for which all members have to run once")
+            # A survivor has the only copy of the last writes. But once its cluster has been restored or
+            # recovered, it is a leftover, whose backup would only cause a conflict.
+            is_survivor = self._newest is not None or self._catalog.newest() is None
+            counterpart = await self._counterpart()  # The snapshot may compact that entry.
+            source = await self._take_snapshot(is_survivor and not self._runtime.leader_id)
+            ours, theirs = source.footer.stored, self._content
+            if theirs is not None and (ours.size, ours.checksum) == (theirs.size, theirs.checksum):
+                self._covered = source.snapshot.index  # Loading a snapshot has looked like a change.
+                self._note_if_due()
+            else:
+                await self._upload(source, history, counterpart)
+        finally:
+            self._is_writing = False
+
+    async def _counterpart(self) -> list[tuple[int, int, int]]:
+        """Return this log's entry at the newest backup's last landmark. Forks can have equal terms."""
+        theirs = await self._store.call(self._store.landmarks_of, self._newest) if self._newest else []
+        if not theirs or (index := max(theirs).index) > self._runtime.commit_index:
+            return []
+        own = landmark_at(self._runtime.raft.log, index)
+        return [] if own is None else [(own.index, own.term, own.checksum)]
+
+    async def _upload(
+        self, source: BackupFile, history: int, counterpart: list[tuple[int, int, int]]
+    ) -> None:
+        store, extensions, began = self._store, self._machine.adapter.extensions, monotonic()
+        origin, landmarks = self._origin, (*counterpart, *self._runtime.landmarks())
+        label = Label(int(time.time()), extensions.tenure.build, origin.known_token, origin.join, landmarks)
+        date = f"{datetime.fromtimestamp(label.date, UTC):{_DATE}}"
+        new = self._catalog.next_of(history, extensions.epoch.origin or history, source.snapshot.index, date)
+        if not await store.call(store.add, new, source, label, self._runtime.node_id):
+            return
+        _log.info("wrote the backup %s", store.path_of(new.name))
+        send(self._runtime, Found(new.name, origin.may_found), self._runtime.others)
+        self._newest, self._content, self._due_since = new, source.footer.stored, None
+        self._covered, self._written_at = new.log_index, began
+        try:
+            await store.call(store.prune, new, self._settings.keep, self._catalog)
+            self._unpruned = ""
+        except StorageError as error:
+            _log.warning("%s", error)
+            self._unpruned = str(error)
+
+
+def _age_of(backup: Listed) -> float:
+    """Return the seconds since a backup's date. A date in the future must not suspend the schedule."""
+    with suppress(ValueError):
+        age = time.time() - datetime.fromisoformat(backup.date).timestamp() - 1  # The date is rounded down.
+        if age > -_SKEW_SECONDS:
+            return max(age, 0.0)
+    return math.inf

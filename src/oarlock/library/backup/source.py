@@ -1,0 +1,157 @@
+"""`StoreSource`: tells a member without data what its backups' location has, and restores from there."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from oarlock.errors import DataDirError, DiskFailure, StorageError
+from oarlock.host.clock import monotonic
+from oarlock.host.timeouts import wait_for
+from oarlock.library.backup.catalog import Catalog, Listed
+from oarlock.library.backup.places import StoreFailure
+from oarlock.library.backup.restore import restore_member
+from oarlock.library.backup.settings import Backups
+from oarlock.library.backup.sites import Site
+from oarlock.library.backup.store import BackupStore
+from oarlock.library.identity import BootstrapArguments, initial_members, removed_member
+from oarlock.node.force_new_cluster import locked
+from oarlock.node.refounding import Offer
+from oarlock.node.restore import PARTS
+from oarlock.storage import RealFiles
+
+_log = logging.getLogger("oarlock.library")
+
+_LIST_SECONDS = 2.0
+_FIRST_SECONDS = 0.2
+"""How long a start waits for the first listing before it asks its peers."""
+_JOIN_SECONDS = 10.0
+"""How long a member that only joins waits for its cluster before it names the newest backup."""
+_VOLUMES = "If this member's volume is missing, mount it"
+_BY_HAND = "restore a backup of your choice with `oarlock replica restore`"
+
+
+class StoreSource:
+    """Implements `oarlock.node.ports.BackupSource`."""
+
+    def __init__(self, settings: Backups, origin: BootstrapArguments, data_dir: Path, has_file: bool) -> None:
+        self._has_file = has_file
+        """Whether this is a ready member, whose file may be older than the removal of a host."""
+        self._settings = settings
+        self._origin = origin
+        self._data_dir = data_dir
+        self._store: BackupStore
+        self.offer = Offer()
+
+    @asynccontextmanager
+    async def watching(self) -> AsyncIterator[None]:
+        self._store = store = BackupStore(str(self._settings.location))
+        self.offer, listed = Offer(unknown=f"{store.name} has not responded yet"), asyncio.Event()
+
+        async def watch() -> None:
+            advise_at = math.inf if self._origin.may_found else monotonic() + _JOIN_SECONDS
+            while True:
+                if self.offer.name and monotonic() >= advise_at:
+                    advise_at = math.inf
+                    _log.warning(
+                        "this member only joins a cluster, so it restores no backup. If all data is lost, "
+                        "run `oarlock replica restore` with %s on each host, and name the hosts in "
+                        "--initial-cluster",
+                        self.offer.path,
+                    )
+                former, self.offer = self.offer, await store.call(self._read_offer)
+                if self.offer == Offer() != former:
+                    self._warn_of_empty_start()
+                listed.set()
+                await asyncio.sleep(_LIST_SECONDS)
+
+        task = asyncio.create_task(watch())
+        try:
+            with suppress(TimeoutError):
+                await wait_for(listed.wait(), _FIRST_SECONDS)
+            yield
+        finally:
+            task.cancel()
+            store.close()
+
+    def _warn_of_empty_start(self) -> None:
+        if self._settings.restore and self._origin.may_found:
+            _log.warning(
+                "this member has no data, and has found no backup in %s. Unless other members have data, the "
+                "cluster begins empty. If it is not new, stop all members, move their new data directories "
+                "away, and correct the location",
+                self._store.name,
+            )
+
+    def _read_offer(self) -> Offer:
+        try:
+            catalog = self._store.catalog()
+            if (newest := catalog.newest()) is None:
+                return Offer()
+            refusal = self._refusal(newest, catalog)
+        except StoreFailure as error:
+            return Offer(unknown=str(error))
+        return Offer(newest.name, self._store.path_of(newest.name), newest.log_index, refusal)
+
+    def _refusal(self, newest: Listed, catalog: Catalog) -> str:
+        """Return why the newest backup is not to be restored, or ""."""
+        store, own = self._store, Site.of_member(self._origin)
+        if conflict := store.conflict(catalog, own):
+            return (
+                f"{conflict}. {_VOLUMES}. Otherwise, compare them with `oarlock inspect`, "
+                f"and move the wrong cluster's files away, or {_BY_HAND}"
+            )
+        path = store.path_of(newest.name)
+        if (site := store.site_of(newest)).has_other_token_than(own):
+            return (
+                f"the newest backup, {path}, is another cluster's: its cluster_token is {site.token!r}, and "
+                f"this member's is {own.token!r}. If this is that cluster, correct cluster_token. Otherwise, "
+                f"give each cluster a location of its own. To start from the other's data, {_BY_HAND}"
+            )
+        if not self._settings.restore:
+            return (
+                f"a cluster has left backups, of which {path} is the newest. {_VOLUMES}. If all data is "
+                f"lost, set restore=True on all members, or {_BY_HAND}. For a new, empty cluster, "
+                "choose another location"
+            )
+        saved = store.content_of(newest) if self._has_file else None
+        if saved and (gone := removed_member(self._origin.members, saved.snapshot.configuration)):
+            return (
+                f"its file names {gone.name} at {gone.peer_urls[0]}, which is no member in {path}: if it was "
+                "removed, the restore would let it in again. Name the current hosts in "
+                "`oarlock replica restore --initial-cluster`"
+            )
+        return ""
+
+    async def restore(self, offer: Offer) -> bool:
+        try:
+            return await self._store.call(self._restore, offer)
+        except StoreFailure as error:
+            _log.warning("the restore is retried: %s", error)
+            await asyncio.sleep(_LIST_SECONDS)
+            return False
+        except (DataDirError, DiskFailure):
+            raise
+        except StorageError as error:
+            raise StorageError(
+                f"{error}. It is the newest backup, so no cluster is founded. To go back to the one before, "
+                "and lose the writes between them, move this file away"
+            ) from None
+
+    def _restore(self, offer: Offer) -> bool:
+        if self._read_offer() != offer:
+            return False
+        origin, data_dir = self._origin, self._data_dir
+        if not origin.members:  # With `bootstrap_expect`, the others join this member.
+            origin = replace(origin, members=initial_members({origin.name: origin.peer_url}, origin.token))
+        _log.warning("no member has data, so this one restores %s", offer.path)
+        with locked(RealFiles(), data_dir, create=True):
+            beside = {each.name for each in data_dir.iterdir()}.difference(PARTS)
+            restore_member(self._store.open(offer.name), data_dir, origin, beside)
+        return True

@@ -1,0 +1,218 @@
+"""`Readiness`: says whether a deployment may go on after this member, and why calls have to wait."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+
+from oarlock.library.builds import rules
+from oarlock.library.builds.gate import describe
+from oarlock.library.builds.rules import Condition
+from oarlock.library.connections import setup_problem
+from oarlock.library.deployment.roster import Roster
+from oarlock.library.versions.code_rules import is_quorum
+from oarlock.library.versions.rollout import MIGRATING
+from oarlock.machine.built_in.tenure import Tenure
+from oarlock.runtime.leader_changes import member_name
+from oarlock.runtime.replacement import is_lost_voter
+from oarlock.runtime.startup import Step
+from oarlock.runtime.status import BuildStatus
+
+_log = logging.getLogger("oarlock.library")
+
+_OUTAGE_SECONDS = 1.0
+"""A shorter outage may only mean that a report is on its way."""
+_LOG_SECONDS = 5.0
+"""An outage is logged once its cause has stayed the same for this long."""
+_ACCEPT = (
+    "If that is impossible, `oarlock replica accept-build DATA_DIR` executes the latest commands again "
+    "with the new build, which may change their effects"
+)
+_BEFORE_UPGRADE = ". They would run before its upgrades, so accept only a build that suits the earlier state"
+
+
+class Readiness:
+    """Judges the reports on one member."""
+
+    def __init__(self, roster: Roster) -> None:
+        self._roster, self._runtime = roster, roster.runtime
+        self._clock = asyncio.get_running_loop().time
+        self._served_at = self._clock()
+        self._outage, self._log_at = "", math.inf
+        self._logged_refusal = ""
+
+    def update(self) -> None:
+        """Draw the conclusions from a `Roster.update`."""
+        roster, runtime = self._roster, self._runtime
+        if not (outage := self.outage()):
+            self._served_at = self._clock()
+            if (
+                not self._roster.was_ready
+                and runtime.leader_id
+                and runtime.startup.is_finished(Step.PROMOTION)
+            ):
+                is_current = roster.own.condition is Condition.CURRENT
+                self._roster.was_ready = is_current if roster.is_in_force else not self._start_problem()
+        self._log_if_lasting(outage if runtime.leader_id and not roster.is_in_force else "")
+        if (refusal := self._own_refusal()) != self._logged_refusal:
+            self._logged_refusal = refusal
+            if refusal:
+                _log.error("%s", refusal)
+
+    def _log_if_lasting(self, outage: str) -> None:
+        if outage != self._outage:
+            self._outage, self._log_at = outage, self._clock() + _LOG_SECONDS
+        elif outage and self._clock() >= self._log_at:
+            self._log_at = math.inf
+            _log.error("%s", outage)
+
+    @property
+    def _is_outage_lasting(self) -> bool:
+        return self._clock() > self._served_at + _OUTAGE_SECONDS
+
+    def problem(self) -> str:
+        """Return why the member is not healthy, as far as builds are concerned, or ""."""
+        if self._roster.is_in_force:
+            return ""
+        if self._roster.was_ready:
+            return self.outage() if self._is_outage_lasting else ""
+        return self.outage() or self._start_problem() or "this member is still starting"
+
+    def _start_problem(self) -> str:
+        runtime, roster, build = self._runtime, self._roster, self._roster.gate.own
+        needs_state = rules.needs_state(runtime.configuration, roster.own, roster.reports, roster.silent())
+        if (needs_state or roster.own.failure) and (refusal := self._own_refusal()):
+            return refusal
+        if needs_state:
+            return (
+                f"this member waits for the switch to {describe(build.name)}: do not stop another member yet"
+            )
+        return "" if runtime.startup.is_finished(Step.CATCH_UP) else "this member's log has not caught up"
+
+    def _own_refusal(self) -> str:
+        roster = self._roster
+        return "" if roster.is_in_force else self.refusal(roster.gate.own.name)
+
+    def refusal(self, build: str | None = None) -> str:
+        """Return why a build, or that of any member, cannot come into force; otherwise ""."""
+        runtime, reports = self._runtime, self._roster.reports
+        for member, each in rules.unfit(reports).items():
+            if build not in (None, each.build):
+                continue
+            start = f"{describe(each.build)} cannot come into force"
+            if not rules.is_too_old(each, reports):
+                where = member_name(runtime.raft, member)
+                advice = "and has changed nothing: roll it back, or correct it"
+                return f"{start}, {advice}. On {where}, {each.failure}"
+            # The members that a deployment has yet to reach are too old as well, which is no fault.
+            alike = [other for other in reports if reports[other].identity.matches(each.identity)]
+            if is_quorum(runtime.configuration, alike) or (
+                each.failure and build is not None and not self._roster.was_ready
+            ):
+                version = max(other.version for other in reports.values())
+                return (
+                    f"{start}, because its class has version {each.code_version}, and the state was migrated "
+                    f"to version {version}: deploy code that has this version"
+                )
+        return ""
+
+    def _how_to_get_past(self, tenure: Tenure) -> str:
+        runtime, reports = self._runtime, self._roster.reports
+        # A member that has lost its data, or that the cluster no longer waits for, will not return.
+        existing = {
+            each.id: member_name(runtime.raft, each.id)
+            for each in runtime.configuration.members
+            if not is_lost_voter(each) and each.id not in runtime.gone
+        }
+        if tenure.accepted_by and tenure.accepted_by not in existing:
+            return (
+                "the member that was to execute the latest commands again is gone: repeat "
+                "`oarlock replica accept-build DATA_DIR`"
+            )
+        cause, build = "no running member has the state, so", describe(tenure.build)
+        if silent := [name for member, name in existing.items() if member not in reports]:
+            cause = f"the state may be on {' or '.join(silent)}, which is silent. Unless it returns,"
+        unmigrated = _BEFORE_UPGRADE if self._roster.gate.is_unmigrated else ""
+        files = ""
+        if any(each.build == tenure.build and not tenure.allows(each.identity) for each in reports.values()):
+            files = ", with the source files and the version of Python that it had before"
+        return (
+            f"{cause} {build} has to run once more{files}: start it on "
+            f"{existing.get(tenure.accepted_by, 'any member')}, and wait until all running members are "
+            f"healthy. Then stop it cleanly, so that it closes its replica. {_ACCEPT}{unmigrated}"
+        )
+
+    def outage(self) -> str:
+        """Return why no member can execute commands, or "" if one does, or is about to."""
+        if not (cause := self._cause_of_outage()):
+            return ""
+        return f"{cause}. Note that {refusal}" if (refusal := self.refusal()) else cause
+
+    def _cause_of_outage(self) -> str:
+        runtime, reports = self._runtime, self._roster.reports
+        if (tenure := rules.awaited_tenure(reports)) is not None:
+            return self._how_to_get_past(tenure)
+        if rules.lacks_executor(runtime.configuration, reports) and self.refusal():
+            return "no member can execute commands"
+        if not (self._roster.servers or rules.is_migrating(reports)):
+            return "no member that has the state is available yet"
+        if rules.lacks_executor(runtime.configuration, reports):
+            members = ", ".join(f"{name} runs {describe(build)}" for name, build in self._members().items())
+            return (
+                f"no member runs {describe(rules.latest_tenure(reports).build)}, which is in force, "
+                f"and no other build has a majority: {members}. Deploy one build to most voters"
+            )
+        return ""
+
+    def obstacle(self) -> str:
+        """Return why a call may have timed out, or ""."""
+        tenure = rules.latest_tenure(self._roster.reports)
+        if not self._runtime.leader_id:
+            return setup_problem(self._runtime) or "there is no leader"
+        if outage := self.outage():
+            return outage
+        if rules.is_upgrading(self._roster.reports):
+            return MIGRATING
+        if (due := rules.successor(self._runtime.configuration, tenure, self._roster.reports)) is not None:
+            return f"the cluster is switching to {describe(due.name)}"
+        if tenure.is_paused:
+            return "commands wait, because members are stopping"
+        if not any(tenure.allows(self._roster.reports[each].identity) for each in self._roster.servers):
+            return f"the cluster is switching to {describe(tenure.build)}"
+        return ""
+
+    def _members(self) -> dict[str, str]:
+        raft, reports = self._runtime.raft, self._roster.reports
+        tenure = rules.latest_tenure(reports)
+        return dict(
+            sorted((member_name(raft, member), _label(each, tenure)) for member, each in reports.items())
+        )
+
+    def status(self, adoption_obstacle: str) -> BuildStatus:
+        roster, gate = self._roster, self._roster.gate
+        awaited = rules.awaited_tenure(roster.reports)
+        name = gate.own.name
+        sources = {each.sources for each in roster.reports.values() if each.build == name} - {0}
+        unprotected = ""
+        if name and not gate.latest.number:
+            unprotected = adoption_obstacle or "not all members have a build yet"
+        elif len(sources) > 1 and gate.latest.build == name and not gate.latest.sources:  # compat-peer: 0.7
+            unprotected = f"members with different code have {describe(name)}"
+        return BuildStatus(
+            own=name,
+            in_force=gate.latest.build,
+            members=self._members(),
+            stands_by=not roster.is_in_force,
+            was_ready=self._roster.was_ready,
+            needed="" if awaited is None else awaited.build,
+            outage=self.outage() if self._is_outage_lasting and not roster.is_in_force else "",
+            unprotected=unprotected,
+            refused=self.refusal(),
+        )
+
+
+def _label(report: rules.Report, tenure: Tenure) -> str:
+    """Name a member's build, so that it can be told from the one in force."""
+    is_edited = report.build == tenure.build and not tenure.allows(report.identity)
+    return f"{report.build} with other source files" if is_edited else report.build

@@ -1,0 +1,169 @@
+"""`Frontend`: the parts of a member that serve local and remote callers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any, cast
+
+from oarlock.errors import RequestError, RequestTimeout, Stopped
+from oarlock.host.timeouts import wait_for
+from oarlock.library.access import QueryCall
+from oarlock.library.exactly_once import retrying
+from oarlock.library.remote.interface import interface_checksum
+from oarlock.library.serving.admission import Admission
+from oarlock.library.serving.disk_limit import DiskLimit
+from oarlock.library.serving.proposer import Proposer
+from oarlock.library.serving.reads import Reads
+from oarlock.library.serving.replies import AwaitedReply, Ticket
+from oarlock.library.serving.routing import Routing
+from oarlock.library.serving.waits import Waits
+from oarlock.library.versions.features import Features
+from oarlock.library.versions.peer_code import PeerCode
+from oarlock.library.versions.rollout import Rollout
+from oarlock.machine import MachineAdapter, encode_query, prepare_query
+from oarlock.machine.values.calls import Call, decode_call
+from oarlock.runtime.runtime import Runtime
+from oarlock.runtime.startup import Step
+
+_RETRY_SECONDS = 0.1
+_DRAIN_SECONDS = 2.0
+
+
+class Frontend:
+    """Executes the requests to one running member. `prepare` and `waits.run` have to run in the background.
+
+    Args:
+        trusted: Cleared while the state must not be read, because it is being verified.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        machine: MachineAdapter,
+        rollout: Rollout,
+        trusted: asyncio.Event,
+        features: Features,
+        peers: PeerCode,
+    ) -> None:
+        self._peers = peers
+        self.runtime = runtime
+        self.machine = machine
+        self.interface_checksum = interface_checksum(machine.commands)
+        self.reads = Reads(runtime, machine, trusted)
+        self.waits = Waits(self.reads)
+        self.proposer = Proposer(runtime, machine, self.waits)
+        self.features = features
+        self.disk_limit = DiskLimit(runtime, machine, runtime.disk_capacity)
+        self.admission = Admission(self.reads, self.proposer, self.disk_limit, rollout, features, peers)
+        self.submit = self.admission.submit
+        self._loop = asyncio.get_running_loop()
+        self._prepared = self.reads.prepared
+        runtime.startup.require(Step.FEATURE_LEVEL, self._prepared.is_set)
+
+    @property
+    def is_prepared(self) -> bool:
+        """Whether `prepare` has finished."""
+        return self._prepared.is_set()
+
+    def is_watched(self) -> bool:
+        """Whether a caller waits for a change of the state."""
+        return bool(self.waits or self.reads.watchers)
+
+    async def prepare(self) -> None:
+        """Hold commands back until the cluster has its feature level, its epoch and its first version."""
+        try:
+            while not (self._prepared.is_set() or self.runtime.failed.done() or self.runtime.removed.done()):
+                try:
+                    await self.features.prepare()
+                    self._prepared.set()
+                    self._hold(self.reads.holding)
+                except RequestError as error:
+                    if not (isinstance(error, RequestTimeout) or error.outcome_unknown or self.reads.holding):
+                        self.admission.reject(error)
+                    await asyncio.sleep(_RETRY_SECONDS)
+        finally:
+            if not self.is_prepared:
+                self.admission.reject(Stopped())
+
+    async def wait_for_leader(self, timeout: float) -> None:
+        """Wait until there is a leader, and commands are no longer held back."""
+        if (router := self.reads.router) is None:
+            return await self._wait_for_leader_here(timeout)
+        deadline = self._loop.time() + timeout
+        try:
+            await router.read(self._wait_for_leader_here, router.forward_barrier, timeout)
+        except RequestTimeout:
+            if self.runtime.leader_id or not (why := self.reads.why_no_leader()):
+                raise
+            raise RequestTimeout(timeout, False, why) from None
+        await router.wait_for_first_build(deadline)
+
+    async def _wait_for_leader_here(self, timeout: float) -> None:
+        deadline = self._loop.time() + timeout
+        await self.reads.wait_for_leader(timeout)
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._prepared.wait()
+                await self._peers.wait(timeout)
+        except TimeoutError:
+            raise RequestTimeout(timeout, False, "the cluster is still starting") from None
+
+    @asynccontextmanager
+    async def holding(self) -> AsyncIterator[None]:
+        """Finish the pending commands, and hold back further requests, so that a short halt fails none."""
+        self.proposer.flush()
+        self._hold(True)
+        try:
+            with suppress(TimeoutError, Stopped):
+                await wait_for(self.runtime.until(lambda: not self.runtime.pending), _DRAIN_SECONDS)
+            yield
+        finally:
+            self._hold(False)
+
+    def _hold(self, holds: bool) -> None:
+        self.reads.holding, self.admission.is_open = holds, self.is_prepared and not holds
+        self.admission.wake()
+
+    def query(
+        self, question: QueryCall, timeout: float, max_staleness: float, run: Callable[[], Any] | None = None
+    ) -> Awaitable[Any]:
+        """Run a query for a caller in this process, which may pass the result of `prepare_query`."""
+        run = run or prepare_query(question.machine, question.method, question.args, question.kwargs)
+        if (router := self.reads.router) is None:
+            return self._query_here(run, max_staleness, timeout)
+        elsewhere = partial(self._forward_query, router, question, max_staleness)
+        return router.read(partial(self._query_here, run, max_staleness), elsewhere, timeout, is_brief=True)
+
+    async def _query_here(self, run: Callable[[], Any], max_staleness: float, timeout: float) -> Any:
+        deadline = self._loop.time() + timeout
+        await self.reads.barrier(timeout, max_staleness)
+        return await self.reads.read_current(run, timeout, max_staleness, deadline)
+
+    async def _forward_query(
+        self, router: Routing, question: QueryCall, max_staleness: float, timeout: float
+    ) -> Any:
+        call = encode_query(
+            question.machine, question.method, question.args, question.kwargs, prefix=question.prefix
+        )
+        decode = self.reads.methods.decoder(decode_call(call).name)
+        return decode(await router.forward_query(call, max_staleness, timeout))
+
+    def wait(
+        self, call: bytes, known: bytes, rationed: bool, timeout: float, writable: asyncio.Event | None = None
+    ) -> Awaitable[bytes | None]:
+        """Wait until the result of an encoded query changes: see `Waits.wait`."""
+        if (router := self.reads.router) is None:
+            return self.waits.wait(call, known, rationed, timeout, writable)
+        here = partial(self.waits.wait, call, known, rationed, writable=writable)
+        return router.read(here, partial(router.forward_wait, call, known, rationed), timeout)
+
+    async def send(self, call: Call, data: bytes, timeout: float, patience: float = 0.0) -> bytes:
+        """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
+        reply = AwaitedReply()
+        self.admission.enter(
+            Ticket(call, data, max(timeout, patience), reply, attempt=timeout, is_retry=retrying.get())
+        )
+        return cast(bytes, await reply.outcome())

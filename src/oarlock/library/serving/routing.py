@@ -1,0 +1,83 @@
+"""`Routing`: what serving a call needs to know about builds. A member without a build has none."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from enum import Enum, auto
+from typing import Protocol, TypeVar
+
+from oarlock.library.changes import StateChange
+from oarlock.library.serving.replies import Reply, Ticket
+from oarlock.machine.values.calls import Call
+
+T = TypeVar("T")
+Attempt = Callable[[float], Awaitable[T]]
+"""Makes a request, given its timeout in seconds."""
+
+
+class Detour(Enum):
+    """What happens to a command that this member cannot propose now."""
+
+    FORWARD = auto()
+    WAIT = auto()
+
+
+Route = int | Detour
+"""The stamp with which this member proposes a command, or else the detour that it takes."""
+
+
+class Routing(Protocol):
+    """Runs each call on this member if its build is in force, and forwards it otherwise."""
+
+    wake: Callable[[], None]
+    """Called when a command that had to wait may have a route."""
+
+    @property
+    def obstacle(self) -> Callable[[], str]:
+        """Returns why a call may have timed out."""
+
+    @property
+    def index(self) -> int:
+        """The highest log index that a caller of this member may have seen."""
+
+    @property
+    def is_local(self) -> bool:
+        """Whether reads use this member's state, which has to include what forwarded calls have seen."""
+
+    def check_migrated(self) -> None:
+        """Raise `Busy` if this member's queries would meet a state that its build has yet to migrate."""
+
+    async def wait_for_first_build(self, deadline: float) -> None: ...
+
+    def route_of(self, ticket: Ticket) -> Route:
+        """Raises `Busy` or `Stopped` if the command has none."""
+
+    def depart(
+        self, ticket: Ticket, call: Call, entry: bytes, stamp: int, repeat: Callable[[Ticket], None]
+    ) -> tuple[Call, bytes, Reply]:
+        """Stamp a command that is about to be proposed here, and return it with the reply to use."""
+
+    def forward(self, ticket: Ticket) -> None:
+        """Have a member with the build in force execute a command, at most once. Raises `Busy`."""
+
+    async def read(
+        self, here: Attempt[T], elsewhere: Attempt[T], timeout: float, is_brief: bool = False
+    ) -> T:
+        """Make a request without effects on this member or on another, and again if that choice changes.
+
+        Args:
+            is_brief: Whether `here` ends by itself once this member stands by, and needs no interruption.
+        """
+
+    async def forward_query(
+        self, call: bytes, max_staleness: float, timeout: float, may_block: bool = False
+    ) -> bytes: ...
+
+    async def forward_wait(
+        self, call: bytes, known: bytes, rationed: bool, timeout: float
+    ) -> bytes | None: ...
+
+    async def forward_barrier(self, timeout: float) -> None:
+        """Raise `index` to the cluster's commit index."""
+
+    async def forward_next_change(self, after: int, timeout: float) -> StateChange | None: ...

@@ -1,0 +1,419 @@
+"""`Code`: identifies the code of a state machine, so that a replay knows which commands have changed."""
+
+from __future__ import annotations
+
+import dis
+import platform
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from oarlock.library.source_code import code_of, source_files
+from oarlock.library.versions.code_walk import (
+    Definition,
+    Finding,
+    Link,
+    Names,
+    Only,
+    Scope,
+    Value,
+    roots_in,
+    set_of,
+    walk,
+)
+from oarlock.machine import MachineAdapter
+from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.encoding.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
+from oarlock.machine.encoding.records import Record, Style, style_of
+from oarlock.machine.evolution.nodes import Types
+from oarlock.machine.snapshots.contents import describe, file_of, is_known_library, package_of
+from oarlock.machine.snapshots.reach import default_factories
+
+_CONSTANT_VALUES_MAX = 10_000
+_READS_VERSION = "machine_version"
+_LOCALS, _VARIABLES = {*dis.haslocal}, {*dis.haslocal, *dis.hasfree}
+_DEFINITIONS = (FunctionType, type, ModuleType)
+_NO_DEFAULTS = (None, None)
+"""Most functions have these, and one object is described only once."""
+
+
+class Code(msgspec.Struct, frozen=True):
+    """The code with which a member runs."""
+
+    python: str
+    whole: int
+    """Changes with any source file that the state machine uses, with `commands`, and with a setting."""
+    sources: int
+    """Changes only with the source files, unlike a constant that holds a setting or the process ID."""
+    version: int
+    commands: dict[str, int]
+    """For each command, a checksum of its bytecode and of the functions and constants that it names."""
+    parameters: dict[str, Types]
+    keeps_anchors: bool = False
+    """False for Oarlock 0.3, in which a cache lost its reference to the state when a snapshot was loaded."""
+    logic: dict[str, int] = {}
+    """Like `commands`, but independent of how records are declared. Empty before Oarlock 0.7."""
+
+    def changed(self, earlier: Code, names: Iterable[str]) -> list[str]:
+        """Return those commands that are known to have changed without a declared version."""
+        if (self.python, self.version) != (earlier.python, earlier.version):
+            return []  # another Python has other bytecode
+        return [name for name in names if self.commands.get(name) != earlier.commands.get(name)]
+
+    def edited(self, other: Code) -> list[str]:
+        """Return the common commands that have changed in more than the declaration of a record."""
+        changed = self.changed(other, [name for name in self.commands if name in other.commands])
+        return [name for name in changed if self.logic[name] != other.logic.get(name)]
+
+
+class Survey(NamedTuple):
+    """Everything that a member needs to know about its code."""
+
+    code: Code
+    upgrades: int
+    """A checksum like those in `Code.logic`, for all upgrades together."""
+    names: set[str]
+    """The names that commands and upgrades use, also in the functions that they call."""
+    bodies: dict[str, int]
+    """For a database, a checksum of each command's code, which no setting and no renamed variable changes.
+
+    A command that asks for the cluster's version is left out, because it knows about its older callers.
+    """
+
+
+def survey_code(adapter: MachineAdapter) -> Survey:
+    """Describe the code of a state machine that is still in its initial state."""
+    served, by_name, upgrades = adapter.backend.machine, adapter.commands.by_name, adapter.commands.upgrades
+    methods = _methods(adapter)
+    others = [type(each).__init__ for each in (served, *adapter.parts)] + [each for _, each in upgrades]
+    with_bodies = [name for name in by_name if adapter.executor is not None and not name.startswith(BUILT_IN)]
+
+    reach = _Reach(adapter)
+    command_roots = {name: reach.add(*each) for name, each in methods.items()}
+    other_roots = [reach.add(each) for each in others]
+    logic_roots = {name: reach.add(*each, is_logic=True) for name, each in methods.items()}
+    upgrade_roots = {reach.add(each, is_logic=True): version for version, each in upgrades}
+    body_roots = {name: reach.add(by_name[name].method, is_logic=True) for name in with_bodies}
+    found = reach.follow()
+
+    sums = _checksums(
+        found, _text_of, [*command_roots.values(), *other_roots, *logic_roots.values(), *upgrade_roots]
+    )
+    code = _code(
+        adapter,
+        commands={name: sums[root] for name, root in command_roots.items()},
+        others=[sums[root] for root in other_roots],
+        logic={name: sums[root] for name, root in logic_roots.items()},
+    )
+    return Survey(
+        code,
+        crc32(msgspec.msgpack.encode([(version, sums[root]) for root, version in upgrade_roots.items()])),
+        _names_in(found, set_of([*logic_roots.values(), *upgrade_roots])),
+        _bodies(found, body_roots),
+    )
+
+
+def _methods(adapter: MachineAdapter) -> dict[str, tuple[Any, object]]:
+    """Return the function of each command, with its state machine."""
+    methods: dict[str, tuple[Any, object]] = {
+        name: (each.method.__func__, each.method.__self__)  # type: ignore[attr-defined]
+        for name, each in adapter.commands.by_name.items()
+    }
+    if (served := adapter.backend.machine) is not adapter.machine:
+        methods["apply"] = served.apply, None
+    return methods
+
+
+def _bodies(found: Mapping[_Finding, int], roots: dict[str, int]) -> dict[str, int]:
+    sums = _checksums(found, _body_of, roots.values())
+    asking = {root for each in found if _body_of(each) == _READS_VERSION for root in roots_in(found[each])}
+    return {name: sums[root] for name, root in roots.items() if root not in asking}
+
+
+def _code(
+    adapter: MachineAdapter, commands: dict[str, int], others: list[int], logic: dict[str, int]
+) -> Code:
+    served = adapter.backend.machine
+    python = f"{platform.python_implementation()} {'.'.join(platform.python_version_tuple()[:2])}"
+    if engine := adapter.backend.engine:  # Like another Python, it gives every command another checksum.
+        python += f" with {engine}"
+        commands = {name: crc32(engine.encode(), each) for name, each in commands.items()}
+    whole = (
+        sources := code_of(source_files(adapter)),
+        commands,
+        others,
+        adapter.schema_checksum,
+        sorted(adapter.commands.declared.skip),
+        _settings(adapter),
+    )
+    parameters = {name: each for name, each in adapter.schema.parameters.items() if name in commands}
+    total = crc32(msgspec.msgpack.encode(whole))
+    has_file = hasattr(sys.modules.get(type(served).__module__), "__file__")
+    named = crc32(f"{sources} {type(served).__qualname__} {adapter.schema_checksum}".encode())
+    identity = named if has_file else total
+    return Code(
+        python, total, identity, adapter.code_version, commands, parameters, keeps_anchors=True, logic=logic
+    )
+
+
+def _settings(adapter: MachineAdapter) -> list[tuple[str, int]]:
+    """Describe the settings that commands read, such as a price list. With others, a replay may differ."""
+    backend = adapter.backend
+    derived = backend.methods.derived if isinstance(backend, ObjectBackend) and backend.is_derived else None
+    return [(name, derived.checksums[name]) for name in derived.inputs] if derived else []
+
+
+class _Bytecode(NamedTuple):
+    """What the bytecode of a function says, including that of its inner functions."""
+
+    text: str
+    """A checksum that depends neither on the docstring nor on the names of local variables."""
+    body: str
+    """Also ignores which variables an inner function shares, because those are named and sorted by name."""
+    names: frozenset[str]
+    """The globals and attributes that it uses."""
+    functions: frozenset[str]
+    """Its own name, and those of the inner functions."""
+
+
+class _Library(NamedTuple):
+    version: str
+
+
+_Finding = _Bytecode | _Library | str
+"""What a walk finds. A string describes a constant."""
+
+
+def _text_of(finding: _Finding) -> str | None:
+    if isinstance(finding, _Bytecode):
+        return finding.text
+    return (finding.version if isinstance(finding, _Library) else finding) or None
+
+
+def _body_of(finding: _Finding) -> str | None:
+    if isinstance(finding, _Bytecode):
+        return _READS_VERSION if _READS_VERSION in finding.names else finding.body
+    return finding.version if isinstance(finding, _Library) else None
+
+
+def _names_in(found: Mapping[_Finding, int], roots: int) -> set[str]:
+    reached = (each for each in found if isinstance(each, _Bytecode) and found[each] & roots)
+    return {name for each in reached for name in each.names | each.functions}
+
+
+def _checksums(
+    found: Mapping[_Finding, int], text_of: Callable[[_Finding], str | None], roots: Collection[int]
+) -> dict[int, int]:
+    """Return for each root the checksum of `ascii(sorted(texts))`, with the texts that it reaches."""
+    wanted, reached_by = set_of(roots), defaultdict[str, int](int)
+    for finding, each in found.items():
+        if (text := text_of(finding)) is not None:
+            reached_by[text] |= each & wanted
+    sums: dict[int, int] = {}
+    listed = cache(roots_in)  # Most texts are reached by the same roots.
+    for text in sorted(reached_by):
+        first, further = f"[{text!a}".encode(), f", {text!a}".encode()
+        for root in listed(reached_by[text]):
+            sums[root] = crc32(further, sums[root]) if root in sums else crc32(first)
+    return {root: crc32(b"]", sums.get(root, crc32(b"["))) for root in roots}
+
+
+class _Reach:
+    """Follows the names in some functions to everything of the program's own that they may refer to.
+
+    Members store and exchange the checksums, so what this class finds must not change. `Reach` finds more.
+    """
+
+    def __init__(self, adapter: MachineAdapter) -> None:
+        given = [cls for each in adapter.commands.by_name.values() for cls in each.spec.classes]
+        machines = [adapter.backend.machine, *adapter.parts]
+        classes = [*map(type, machines), *adapter.backend.classes(), *given]
+        self._packages = {package_of(each.__module__) for each in classes}
+        self._surprises = adapter.backend.surprises
+        self._classes = [each for each in dict.fromkeys(classes) if self._is_own(each.__module__)]
+        self._start: list[Only] = []
+        self._logic_roots = 0
+        self._bytecodes: dict[CodeType, _Bytecode] = {}
+        self._scopes: dict[int, list[Link]] = {}
+        """The links to the scopes of classes and state machines, by the identity of those."""
+
+    def _is_own(self, module: str) -> bool:
+        # compat-data: 0.5. Unlike `Program`, this follows libraries elsewhere. Otherwise, an upgrade would
+        # look like a change of the commands that use them, and a replay could be refused.
+        is_installed = "site-packages" in file_of(module)
+        return not is_known_library(module) and (not is_installed or package_of(module) in self._packages)
+
+    def add(self, function: Any, machine: object = None, *, is_logic: bool = False) -> int:
+        """Add a root, and return its number.
+
+        Args:
+            is_logic: Whether it sees all kinds of records alike: without generated methods, and with
+                defaults as class attributes.
+        """
+        if id(machine) not in self._scopes:
+            leaves = {name: each for name, each in attributes(machine).items() if _is_leaf(each)}
+            self._scopes[id(machine)] = [Scope(leaves)]
+        root = len(self._start)
+        self._start.append(Only(set_of([root]), [Value("", function), *self._scopes[id(machine)]]))
+        if is_logic:
+            self._logic_roots |= set_of([root])
+        return root
+
+    def follow(self) -> dict[_Finding, int]:
+        """Return the code and the data that the roots may use."""
+        common: list[Link] = [Names(["__post_init__", "model_post_init"])]
+        common += [link for each in self._classes for link in self._scopes_of(each)]
+        return walk([Only(set_of(range(len(self._start))), common), *self._start], self._links)
+
+    def _links(self, found: Value | Definition) -> Iterator[Link]:
+        name, value = found.name, found.value
+        try:
+            if isinstance(found, Definition):
+                yield from self._follow(value)
+            elif issubclass(type(value := _unwrapped(value)), _DEFINITIONS):
+                yield Definition(name, value)
+            else:
+                with suppress(Exception):
+                    yield Finding(_constant(name, value))
+        except Exception as error:  # For example, a lazy import fails.
+            self._surprises[f"code of {name}"] = (
+                f"the code of {name or 'a method'} could not be checked ({describe(error)}), so a replay "
+                "notices a change to that code only if the results or the state differ"
+            )
+
+    def _follow(self, value: Any) -> Iterator[Link]:
+        module = str(value.__name__ if isinstance(value, ModuleType) else value.__module__)
+        if not self._is_own(module):
+            if not is_known_library(module):
+                version = getattr(sys.modules.get(package_of(module)), "__dict__", {}).get("__version__")
+                yield Finding(_Library(str(version)))
+        elif isinstance(value, ModuleType):
+            yield Scope(vars(value))
+        elif isinstance(value, type):
+            yield from self._scopes_of(value)
+            yield from self._constructors(value)
+        else:
+            if (code := value.__code__) not in self._bytecodes:
+                self._bytecodes[code] = _read(code)
+            yield from _links_of_function(value, self._bytecodes[code])
+
+    def _scopes_of(self, cls: type) -> Iterator[Link]:
+        for base in [each for each in cls.__mro__ if self._is_own(each.__module__)]:
+            if id(base) not in self._scopes:
+                self._scopes[id(base)] = [
+                    Only(~self._logic_roots, [Scope(vars(base))]),
+                    Only(self._logic_roots, [Scope(_logic_scope(base))]),
+                ]
+            yield from self._scopes[id(base)]
+
+    def _constructors(self, cls: type) -> Iterator[Link]:
+        """Yield the code that runs when a class is called."""
+        if not hasattr(cls, "__dataclass_fields__"):  # whose `__init__` changes with every new field
+            constructor = Value("", vars(cls).get("__init__", object))
+            yield Only(~self._logic_roots, [constructor]) if _is_generated(constructor.value) else constructor
+        for _, factory in default_factories(cls):
+            yield Only(self._logic_roots, [Value("", factory)])
+        for field in vars(cls).get("__attrs_attrs__", ()):
+            hooks = filter(None, [field.converter, field.validator])
+            yield Only(self._logic_roots, [Value("", each) for each in hooks])
+
+
+def _logic_scope(cls: type) -> Mapping[str, Any]:
+    scope = {name: each for name, each in vars(cls).items() if not _is_generated(each)}
+    with suppress(Exception):  # The annotations of a class that is never stored need not be valid.
+        scope.update(_field_defaults(cls))
+    if "__attrs_post_init__" in scope:
+        scope["__post_init__"] = scope["__attrs_post_init__"]
+    return scope
+
+
+def _links_of_function(function: FunctionType, bytecode: _Bytecode) -> Iterator[Link]:
+    code, known = function.__code__, function.__globals__
+    yield Finding(bytecode)
+    yield Names(bytecode.names)
+    yield from (Value(name, known[name]) for name in bytecode.names if name in known)
+    has_defaults = function.__defaults__ is not None or function.__kwdefaults__ is not None
+    yield Value(
+        "DEFAULTS", (function.__defaults__, function.__kwdefaults__) if has_defaults else _NO_DEFAULTS
+    )
+    for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # not assigned yet
+            yield Value(name, object if name == "__class__" else cell.cell_contents)
+
+
+def _read(code: CodeType) -> _Bytecode:
+    steps: list[tuple[str, Any]] = []
+    body_steps: list[tuple[str, Any]] = []
+    names, functions, shared = {*code.co_names}, {code.co_name}, (*code.co_cellvars, *code.co_freevars)
+    for each in dis.get_instructions(code):
+        argument = in_body = each.arg if each.opcode in _LOCALS else each.argval
+        if isinstance(argument, CodeType):
+            inner = _read(argument)
+            argument, in_body = inner.text, inner.body
+            names |= inner.names
+            functions |= inner.functions
+        elif type(argument) is frozenset:
+            argument = in_body = sorted(map(repr, argument))
+        elif shared and each.opcode in _VARIABLES and each.argval in shared:
+            in_body = None
+        steps.append((each.opname, argument))
+        body_steps.append((each.opname, in_body))
+    text = str(crc32(ascii(steps).encode()))
+    body = text if body_steps == steps else str(crc32(ascii(body_steps).encode()))
+    return _Bytecode(text, body, frozenset(names), frozenset(functions))
+
+
+def _is_generated(value: Any) -> bool:
+    """Whether a value is a method that `dataclass` or attrs has written, outside any file and class body."""
+    if type(value) is not FunctionType:
+        return False
+    return value.__code__.co_filename.startswith("<") and value.__code__.co_qualname.startswith("__")
+
+
+def _field_defaults(cls: Any) -> dict[str, Any]:
+    if (style := style_of(cls)) is None:
+        return {}
+    if style is Style.MODEL:
+        optional = {name: each for name, each in cls.model_fields.items() if not each.is_required()}
+        return {name: each.default for name, each in optional.items() if each.default_factory is None}
+    fields = Record(cls, style).fields
+    return {each.name: each.default for each in fields if each.default is not msgspec.NODEFAULT}
+
+
+def _is_leaf(value: Any) -> bool:
+    try:
+        return layout(type(value)).kind is LEAF
+    except Exception:  # Its class refuses to be examined, which no leaf's does.
+        return False
+
+
+def _unwrapped(value: Any) -> Any:
+    """Return the function behind a method, a property, a command or a cache."""
+    if package_of(type(value).__module__) in ("builtins", "functools", "oarlock") and not isinstance(
+        value, _DEFINITIONS
+    ):
+        for name in ("__func__", "fget", "func", "__wrapped__"):
+            if (inner := getattr(value, name, None)) is not None:
+                return inner
+    return value
+
+
+def _constant(name: str, value: Any) -> str:
+    """Describe a value that is a leaf, or data with the name of a constant; return "" for anything else."""
+    if _is_leaf(value):
+        return f"{name}={token(value)!r}"
+    if name.isupper() and (
+        layout(type(value)).kind is not OBJECT or hasattr(type(value), "__dataclass_fields__")
+    ):
+        with suppress(TooLarge):
+            (walk := Checksums(_CONSTANT_VALUES_MAX)).add([value])
+            return f"{name}={sorted(each for each in walk.by_column().items() if '#' not in each[0])}"
+    return ""

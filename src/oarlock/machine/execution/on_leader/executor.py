@@ -1,0 +1,378 @@
+"""`Executor`: runs calls on the leader, and turns them into log entries. It leaves the state as it was."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, UsageError, WrongVersion
+from oarlock.machine.backends.base import Draft, StatementLog
+from oarlock.machine.built_in.extensions import BEGIN_EPOCH, BUILT_IN, ENABLE, LOCKS
+from oarlock.machine.built_in.sessions import CLOSE, FAILED, KEEP_ALIVE, VALUE, Outcome, Sessions
+from oarlock.machine.built_in.tenure import BEGIN_TENURE, runs_application
+from oarlock.machine.clock import CommandClock
+from oarlock.machine.context import isolated
+from oarlock.machine.execution.causes import text_of
+from oarlock.machine.execution.on_leader.entries import (
+    Effects,
+    Executed,
+    Failed,
+    Fault,
+    Subject,
+    encode_executed,
+    encode_fragments,
+)
+from oarlock.machine.execution.on_leader.signatures import Signatures
+from oarlock.machine.levels import Since
+from oarlock.machine.values.calls import Call, MethodSignature, decode_call
+from oarlock.machine.versions import SWITCH, current_version
+
+if TYPE_CHECKING:
+    from oarlock.machine.adapter import MachineAdapter
+
+T = TypeVar("T")
+
+BATCH_SECONDS, _BATCH_BYTES = 0.2, 1 << 20
+"""A batch takes no further call after this time, or from this size. No call runs during its commit, so a
+shorter time would waste more of a busy leader's capacity."""
+LONG_SECONDS = 0.1
+"""The statements of a command that has taken so long are applied in a worker thread."""
+_RETRY_SECONDS = 2.0
+"""For this long, a failed upgrade is not run again on the same state. Requests pile up while it runs."""
+_RENEWALS = tuple(map(msgspec.msgpack.encode, (KEEP_ALIVE, f"{LOCKS}renew")))
+_PASS_A_STALL = (*_RENEWALS, msgspec.msgpack.encode(BEGIN_TENURE))
+_CHANGE_THE_RULES = frozenset({ENABLE, BEGIN_EPOCH, BEGIN_TENURE, SWITCH})
+"""These commands decide how later calls run, so each is a batch of its own."""
+_UNDECODABLE = Call("oarlock/")
+_FAILURE = Outcome(FAILED, b"")
+
+
+class Batch(msgspec.Struct):
+    """What to log for the first few of the calls that wait."""
+
+    commands: list[bytes]
+    """One command for each call."""
+    fragments: Iterable[bytes] = ()
+    """These have to be logged first."""
+
+
+class SenderGuard(Protocol):
+    """Compares the leader's class with that of the member which has a call's caller. Thread-safe."""
+
+    def check_sender(self, member: int, call: Call) -> None:
+        """Raise `WrongVersion` if the leader would misread the arguments."""
+
+    def misreading(self, member: int, name: str, result: bytes) -> str:
+        """Return why the member could not read the result, or ""."""
+
+
+class Sender(msgspec.Struct, frozen=True, gc=False):
+    """The member that has the caller of a command."""
+
+    member: int
+    guard: SenderGuard
+
+
+class _Current(msgspec.Struct):
+    """The command that is running, and its place in the batch."""
+
+    batch: Batch
+    place: int
+    call: Call
+    data: bytes
+    time: int
+
+
+class _UnusableResult(Exception):
+    """Undoes a command whose result its caller could not get. Its argument is the outcome to log."""
+
+
+class Executor:
+    """Runs the calls of one state machine. While it does, in any thread, no entry may be applied.
+
+    Attributes:
+        clock: Returns seconds, to measure commands.
+        on_failed_upgrade: Gets an error whose cause is the application's exception.
+        should_stop: Is set from another thread once the running batch is no longer wanted.
+        running: The name of the latest command that has begun.
+        is_upgrading: Whether the latest batch is a switch to another version.
+        logged_seconds: How long the leaders have taken for the commands that this member has applied.
+    """
+
+    def __init__(self, adapter: MachineAdapter, log: StatementLog) -> None:
+        self._adapter, self._log = adapter, log
+        self.signatures = Signatures(adapter.commands)
+        self.clock: Callable[[], float] = lambda: 0.0
+        self.on_failed_upgrade: Callable[[IncompatibleCode], None] = lambda error: None
+        self.should_stop = self.is_upgrading = False
+        self._current: _Current | None = None
+        self.running = self._failure = ""
+        self._failed_on, self._retry_at = 0, -math.inf
+        self.logged_seconds = 0.0
+
+    @property
+    def failed_upgrade(self) -> str:
+        """Why a pending upgrade has failed on this member, or ""."""
+        return self._failure if self._adapter.version < self._adapter.code_version else ""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the cluster logs statements, as of the applied index."""
+        return self._adapter.logs_statements
+
+    @property
+    def is_founding(self) -> bool:
+        """Whether a new cluster has yet to log its feature level, which decides who runs its upgrades."""
+        return self._adapter.execution.awaits_schema
+
+    def needs_state(self, command: bytes) -> bool:
+        """Whether a command has to go through `execute`."""
+        name = _call_in(command).name
+        return runs_application(name) if self.is_active else name == ENABLE
+
+    def needs_code(self, command: bytes) -> bool:
+        """Whether a command would run the application's code here."""
+        return self._is_runnable(_call_in(command))
+
+    def _is_runnable(self, call: Call) -> bool:
+        is_valid = runs_application(call.name) and not self._adapter.extensions.tenure.voids(call.tenure)
+        return is_valid and self.is_active
+
+    def execute(self, commands: Sequence[bytes], time: int, senders: Sequence[Sender] = ()) -> Batch:
+        """Run the first command, and as many more as suit one batch. Raises `DiskFailure`.
+
+        A command that is not run, such as a retry or one of a lock, is logged as it is.
+
+        Args:
+            senders: One for each command, if there is a cluster.
+        """
+        adapter, first = self._adapter, _call_in(commands[0])
+        time = max(time, adapter.sessions.now)
+        adapter.causes.forget()
+        self.is_upgrading = first.name == SWITCH and self._is_runnable(first)
+        if self.is_upgrading:
+            return self._alone(Subject.UPGRADES, commands[0], time, partial(self._switch, number_in(first)))
+        if first.name == ENABLE and self.is_founding and number_in(first) >= Since.STATEMENTS:
+            return self._alone(Subject.SCHEMA, commands[0], time, self._log.record_schema)
+        if first.name in _CHANGE_THE_RULES:
+            return Batch([commands[0]])
+        with self._log.draft(lambda: self.should_stop) as draft:
+            return self._as_command(time, self._run_batch, draft, zip_longest(commands, senders), time)
+
+    def _alone(self, subject: Subject, data: bytes, time: int, run: Callable[[], Effects | Failed]) -> Batch:
+        began, batch = self.clock(), Batch([])
+        _add(batch, subject, data, time, self._as_command(time, run), self.clock() - began)
+        return batch
+
+    def _as_command(self, time: int, function: Callable[..., T], *arguments: Any) -> T:
+        def call() -> T:
+            current_version.set(self._adapter.cluster_version)
+            with CommandClock(time, self._adapter.extensions):
+                return function(*arguments)
+
+        return self._adapter.context.of_commands.copy().run(isolated, call)
+
+    # ---- Commands
+
+    def _run_batch(self, draft: Draft, commands: Iterable[tuple[bytes, Sender | None]], time: int) -> Batch:
+        batch, size, sessions = Batch([]), 0, self._adapter.sessions.disposable(time)
+        now = self.clock()
+        deadline = now + BATCH_SECONDS
+        for data, sender in commands:
+            call = _call_in(data)
+            if call.name in _CHANGE_THE_RULES:
+                break
+            if self._is_runnable(call) and _is_first_attempt(sessions, call):
+                self._current = _Current(batch, len(batch.commands), call, data, time)
+                try:
+                    effects, outcome = isolated(self._run, draft, call, data, sender)
+                finally:
+                    self._current = None
+                began, now = now, self.clock()
+                _add(batch, Subject.COMMAND, data, time, effects, now - began, self.signatures.of(call))
+                if call.session:
+                    sessions.leave(call.session, call.serial, outcome)
+            else:
+                _note_built_in(sessions, call)
+                batch.commands.append(data)
+            size += len(batch.commands[-1])
+            if draft.is_finished or batch.fragments or size >= _BATCH_BYTES or now >= deadline:
+                break
+        return batch
+
+    def _run(
+        self, draft: Draft, call: Call, data: bytes, sender: Sender | None
+    ) -> tuple[Effects | Failed, Outcome]:
+        adapter, result, self.running = self._adapter, b"", call.name
+        try:
+            if adapter.commands.declared.retired:
+                adapter.commands.check_retired(call.name, adapter.version)
+        except WrongVersion as error:
+            return adapter.causes.describe(error), _FAILURE
+        try:
+            (self.running, method, spec), arguments = adapter.bind_encoded(call, data)
+            if sender is not None:
+                sender.guard.check_sender(sender.member, call)
+        except BaseException as error:  # A validator can raise anything.
+            text = f"this call was not executed, because the leader's code cannot run it: {text_of(error)}"
+            return Failed(Fault.WRONG_VERSION, text), _FAILURE
+
+        def run() -> bytes:
+            nonlocal result
+            result = _encode_result(spec, call, method(*arguments))
+            if sender is not None and (problem := sender.guard.misreading(sender.member, call.name, result)):
+                raise _UnusableResult(Failed(Fault.WRONG_VERSION, problem))
+            return result
+
+        try:
+            return draft.run(run, data), Outcome(VALUE, result)
+        except _UnusableResult as error:
+            return error.args[0], _FAILURE
+        except BaseException as error:  # Even `sys.exit` only fails this call.
+            return adapter.causes.describe(error), _FAILURE
+
+    # ---- A command that takes too long, as another thread sees it
+
+    @property
+    def is_in_command(self) -> bool:
+        return self._current is not None
+
+    def delays_others(self, waiting: Iterable[bytes]) -> bool:
+        """Whether anybody else waits for the running command, given all calls from the start of its batch.
+
+        Its own retries do not count, nor does the end of a session, which its caller may have given up.
+        """
+        if (current := self._current) is None:
+            return False
+        own = current.call.session, current.call.serial
+        for place, call in enumerate(map(_call_in, waiting)):
+            is_own = place == current.place or (call.session and (call.session, call.serial) == own)
+            if not is_own and call.name not in (CLOSE, KEEP_ALIVE):
+                return True
+        return False
+
+    def batch_with_failure(self, error: Exception, seconds: float) -> list[bytes]:
+        """Return what to log instead of the running batch: its finished commands, and a failure.
+
+        This needs nothing from the command, which may never return. Its draft is never committed anyway.
+        """
+        if (current := self._current) is None:
+            return []
+        batch = Batch(current.batch.commands[: current.place])
+        failed, signature = self._adapter.causes.describe(error), self.signatures.of(current.call)
+        _add(batch, Subject.COMMAND, current.data, current.time, failed, seconds, signature)
+        return batch.commands
+
+    def abandon(self, why: str) -> None:
+        """Give the database up, because the running batch cannot be ended."""
+        self._log.abandon(why)
+
+    # ---- Upgrades
+
+    def rehearse(self) -> None:
+        """Run the pending upgrades without logging them. Raises `IncompatibleCode` or `DiskFailure`."""
+        adapter = self._adapter
+        upgrades = adapter.upgrades_up_to(adapter.code_version)
+        self._as_command(adapter.sessions.now, self._log.record_upgrades, upgrades, lambda: False)
+
+    def _switch(self, wanted: int) -> Effects | Failed:
+        adapter, self.running = self._adapter, f"the upgrade to version {wanted}"
+        if wanted > adapter.code_version:
+            text = f"cannot switch to version {wanted}: the leader's code has version {adapter.code_version}"
+            return Failed(Fault.WRONG_VERSION, text)
+        if self.clock() >= self._retry_at or self._failed_on != adapter.changed_at:
+            try:
+                return self._log.record_upgrades(adapter.upgrades_up_to(wanted), lambda: self.should_stop)
+            except IncompatibleCode as error:
+                if not self.should_stop:
+                    self.on_failed_upgrade(error)
+                    self._failure = text_of(error)
+                    self._failed_on, self._retry_at = adapter.changed_at, self.clock() + _RETRY_SECONDS
+        return Failed(Fault.WRONG_VERSION, f"cannot switch, and nothing has changed: {self._failure}")
+
+
+def as_logged(adapter: MachineAdapter, command: bytes, time: int) -> Iterator[bytes]:
+    """Yield the entries that a leader would log for a command, for tools that have no cluster."""
+    if adapter.executor is None:
+        yield command
+    else:
+        batch = adapter.executor.execute([command], time)
+        yield from batch.fragments
+        yield from batch.commands
+
+
+def may_overtake(command: bytes, *, is_stalled: bool = True) -> bool:
+    """Whether a command may be logged before earlier calls. Another build can end a stall."""
+    return command.startswith(_PASS_A_STALL if is_stalled else _RENEWALS, 1)  # An array's header comes first.
+
+
+def number_in(call: Call) -> int:
+    """Return the version of a switch, or the feature level that a call enables."""
+    return msgspec.msgpack.decode(call.arguments[0], type=int) if call.arguments else Since.BUILT_INS
+
+
+def _call_in(command: bytes) -> Call:
+    try:
+        return decode_call(command)
+    except DECODE_ERRORS:
+        return _UNDECODABLE
+
+
+def _is_first_attempt(sessions: Sessions, call: Call) -> bool:
+    """Whether a call's session lets it run. If not, applying the bare call gives its caller the answer."""
+    try:
+        return not call.session or sessions.enter(call.session, call.serial, call.lowest) is None
+    except (RequestError, UsageError):
+        return False
+
+
+def _note_built_in(sessions: Sessions, call: Call) -> None:
+    """Do to a session what a command of Oarlock's own will do, as far as later calls depend on it."""
+    if call.name == CLOSE:
+        sessions.close(call.session)
+    elif call.session and call.name.startswith(BUILT_IN) and _is_first_attempt(sessions, call):
+        sessions.leave(call.session, call.serial, Outcome(VALUE, b""))
+
+
+def _encode_result(spec: MethodSignature, call: Call, result: Any) -> bytes:
+    try:
+        encoded = spec.results.encode_for(call.shape, result)
+        if type(result) not in spec.immutable_results:
+            spec.results.decode(encoded)
+    except UsageError as error:
+        raise _UnusableResult(
+            Failed(Fault.WRONG_RESULT, f"{text_of(error)}. The command was undone")
+        ) from None
+    return encoded
+
+
+def _add(
+    batch: Batch,
+    subject: Subject,
+    call: bytes,
+    time: int,
+    outcome: Effects | Failed,
+    seconds: float,
+    signature: int = 0,
+) -> None:
+    effects, failed = (Effects(b""), outcome) if isinstance(outcome, Failed) else (outcome, None)
+    is_slow = subject is not Subject.COMMAND or seconds >= LONG_SECONDS
+    entry = Executed(
+        takes_long=effects.fragment_bytes > 0 or (is_slow and bool(effects.body)),
+        subject=subject,
+        call=msgspec.Raw(call),
+        time=time,
+        microseconds=int(seconds * 1e6),
+        body=effects.body,
+        fragment_bytes=effects.fragment_bytes,
+        failed=failed,
+        signature=signature,
+    )
+    batch.commands.append(encode_executed(entry))
+    if effects.fragment_bytes:
+        batch.fragments = encode_fragments(effects.fragments)

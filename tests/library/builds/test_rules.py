@@ -1,0 +1,136 @@
+"""The decisions about builds that `tests/model/builds.py` does not depend on."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from oarlock.library.builds import rules
+from oarlock.library.builds.rules import Condition, Report
+from oarlock.machine.built_in.tenure import Build, Tenure
+from oarlock.raft.types import Configuration
+
+THREE, TENURE = Configuration(voters=(1, 2, 3)), Tenure(1, "A")
+OLD = Report("A", Condition.CURRENT, TENURE, 20, offer=5, code_version=2, version=2, runs_0_7=False)
+NEW = Report("B", Condition.STANDING_BY, TENURE, 10, awaits=TENURE, code_version=2, runs_0_7=False)
+
+
+@pytest.mark.parametrize(
+    ("second", "switches"),
+    [
+        ({2: NEW}, True),
+        ({4: NEW}, False),
+        ({2: replace(NEW, condition=Condition.FAULTY)}, False),
+        ({2: replace(NEW, leaving=(2,))}, False),
+        ({2: replace(NEW, failure="the upgrade has failed")}, False),
+        ({2: replace(NEW, code_version=1)}, False),
+    ],
+    ids=["voter", "learner", "unreadable snapshot", "stopping", "failed", "too old"],
+)
+def test_only_a_sound_voter_that_stays_counts_for_a_switch(second, switches) -> None:
+    expected = Tenure(2, "A", is_paused=True) if switches else None
+    assert rules.next_tenure(THREE, TENURE, {1: NEW, 3: OLD} | second) == expected
+
+
+def test_a_member_that_completes_or_may_complete_the_majority_needs_the_state() -> None:
+    assert not rules.needs_state(THREE, NEW, {1: NEW, 2: OLD, 3: OLD}, [])
+    assert rules.needs_state(THREE, NEW, {1: NEW, 2: NEW, 3: OLD}, [])
+    assert rules.needs_state(THREE, NEW, {1: NEW, 3: OLD}, [2])
+
+
+def test_the_last_old_member_stays_until_the_new_ones_have_the_state() -> None:
+    leaving = replace(OLD, leaving=(3,))
+    switched = replace(leaving, tenure=Tenure(2, "B"), offer=0)
+    offering, loaded = replace(switched, offer=20), Report("B", Condition.CURRENT, switched.tenure, 20)
+    for first, last in ((NEW, leaving), (NEW, switched), (NEW, offering), (loaded, offering)):
+        assert not rules.may_leave(THREE, {1: first, 2: NEW, 3: last})
+    assert rules.may_leave(THREE, {1: loaded, 2: loaded, 3: offering})
+
+
+def test_a_stop_that_ends_the_quorum_pauses_commands_unless_builds_were_given_up() -> None:
+    leaving = replace(OLD, leaving=(1,))
+    assert rules.next_tenure(THREE, TENURE, {1: leaving, 2: OLD}) == Tenure(2, "A", is_paused=True)
+    alone = {1: replace(leaving, build="", tenure=Tenure(2, ""))}
+    assert rules.next_tenure(THREE, Tenure(2, ""), alone) is None
+    assert rules.may_leave(THREE, alone)
+
+
+def test_an_operator_can_only_accept_what_no_running_member_can_execute() -> None:
+    ahead = replace(NEW, applied=15)
+    assert rules.accepting_tenure(THREE, TENURE, {1: ahead, 2: NEW}) == Tenure(2, "B", accepted_by=1)
+    assert rules.accepting_tenure(THREE, TENURE, {1: ahead}) is None
+    starting = replace(OLD, condition=Condition.BEHIND)
+    assert rules.accepting_tenure(THREE, TENURE, {1: ahead, 2: NEW, 3: starting}) is None
+
+
+def test_beside_a_member_of_0_7_a_switch_has_no_pause_and_names_no_source_files() -> None:
+    new = replace(NEW, sources=7, commands=(8,))
+    assert rules.next_tenure(THREE, TENURE, {1: new, 2: new, 3: replace(OLD, runs_0_7=True)}) == Tenure(
+        2, "B"
+    )
+
+
+def test_a_tenure_of_0_7_gets_its_source_files_once_no_such_member_runs() -> None:
+    own = replace(OLD, sources=7, commands=(8,))
+    assert rules.proposal(THREE, own, {1: own, 2: own, 3: replace(OLD, runs_0_7=True)}, None) is None
+    assert rules.proposal(THREE, own, {1: own, 2: own}, None) == Tenure(2, "A", sources=7, commands=(8,))
+
+
+def test_hosts_that_all_have_different_source_files_take_over_from_each_other() -> None:
+    tenure = Tenure(1, "A", sources=1)
+    reports = {each: replace(OLD, tenure=tenure, sources=each) for each in (1, 2, 3)}
+    assert rules.successor(THREE, tenure, reports) is None
+    del reports[1]
+    assert rules.successor(THREE, tenure, reports) == Build("A", 3)
+
+
+def test_a_member_that_sees_no_majority_follows_one_that_does() -> None:
+    assert rules.successor(THREE, TENURE, {1: NEW, 3: OLD}) is None
+    assert rules.successor(THREE, TENURE, {1: NEW, 3: replace(OLD, wants=Build("B"))}) == Build("B")
+
+
+def test_a_corrected_build_needs_no_majority_once_all_others_have_failed() -> None:
+    failed, corrected = replace(NEW, failure="the upgrade has failed"), replace(NEW, build="C")
+    assert rules.successor(THREE, TENURE, {1: corrected, 2: failed, 3: failed}) == Build("C")
+    assert rules.successor(THREE, TENURE, {1: corrected, 2: failed}) is None
+    assert rules.successor(THREE, TENURE, {1: corrected, 2: failed, 3: OLD}) is None
+
+
+def test_a_pause_ends_if_the_build_in_force_cannot_write_its_snapshot() -> None:
+    paused = TENURE.continued(is_paused=True)
+    old = replace(OLD, tenure=paused, offer=0)
+    assert rules.next_tenure(THREE, paused, {1: NEW, 2: NEW, 3: old}) is None
+    stuck = {1: NEW, 2: NEW, 3: replace(old, is_stuck=True)}
+    assert rules.next_tenure(THREE, paused, stuck) == Tenure(3, "A")
+    assert rules.next_tenure(THREE, Tenure(3, "A"), stuck) is None
+
+
+def test_one_member_rehearses_and_a_healthy_one_goes_first() -> None:
+    paused = TENURE.continued(is_paused=True)
+    new = replace(NEW, condition=Condition.CURRENT, tenure=paused, code_version=3, is_unmigrated=True)
+    reports = {1: new, 2: replace(new, was_ready=True), 3: replace(OLD, tenure=paused)}
+    assert [each for each in reports if rules.needs_rehearsal(THREE, reports[each], reports, None)] == [2]
+
+
+def test_an_upgrade_waits_for_the_members_of_0_7_that_have_the_same_name() -> None:
+    own, old = replace(OLD, sources=7, code_version=3, is_unmigrated=True), replace(OLD, runs_0_7=True)
+    for reports in ({1: own, 2: old, 3: old}, {1: own, 2: own, 3: old}):
+        assert not rules.may_upgrade(THREE, own, reports, TENURE)
+        assert not rules.needs_state(THREE, own, reports, [])
+    assert rules.may_upgrade(THREE, own, {1: own, 2: own}, TENURE)
+
+
+def test_a_peers_outdated_view_does_not_bring_a_failed_build_back() -> None:
+    failed, unaware = replace(NEW, failure="the upgrade has failed"), replace(NEW, wants=Build("B"))
+    assert rules.next_tenure(THREE, TENURE, {1: unaware, 2: failed, 3: OLD}) is None
+    assert rules.successor(THREE, TENURE, {1: unaware, 2: failed}) == Build("B")
+
+
+def test_a_second_pause_waits_for_the_outcome_of_the_first() -> None:
+    paused = TENURE.continued(is_paused=True)
+    resumed = paused.continued(is_paused=False)
+    rehearsing = replace(NEW, condition=Condition.CURRENT, tenure=paused)
+    reports = {1: rehearsing, 2: NEW, 3: replace(OLD, tenure=resumed)}
+    assert rules.next_tenure(THREE, resumed, reports) is None
+    reports[1] = replace(rehearsing, tenure=resumed)
+    assert rules.next_tenure(THREE, resumed, reports) == resumed.continued(is_paused=True)
