@@ -15,9 +15,10 @@ from tests.polling import PATIENCE
 MEMBER = re.compile(
     r"""
     ( oarlock\.(cli|client|lab|monitoring|node|ready|rpc|runtime|server|sim|storage|transport)
-    | oarlock\.library\.(consistency|member|methods|replica|shared)
+    | oarlock\.library\.(backup|builds|consistency|deployment|member|methods|past|replica|serving|shared)
+    | oarlock\.library\.versions
     | oarlock\.library\.(named\.client\.(json_values|raw_calls)|remote\.json_calls)
-    | oarlock\.machine\.(adapter|backends|dispatcher)
+    | oarlock\.machine\.(adapter|backends|captures|dispatcher|execution)
     # The batteries derive from `incremental`.
     | oarlock\.machine\.snapshots\.(?!incremental$)\w+
     | oarlock\.raft\.(?!membership$|roles$|types$)\w+

@@ -12,6 +12,9 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 MOVED = {
+    # compat-data: 0.8
+    "library.backup_store.settings": "library.backup.settings",
+    "library.consistency.replay": "library.past.replay",
     # compat-data: 0.4
     "library.named.job_info": "library.named.state.job_info",
     "library.named.kinds": "library.named.state.kinds",

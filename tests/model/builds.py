@@ -1,4 +1,4 @@
-"""A model of deployments with builds, which runs the production `build_rules`.
+"""A model of deployments with builds, which runs the production rules.
 
 Raft is taken for granted: there is one committed log. A connected member applies it at once. One that is cut
 off or down stays behind, and what it proposes from there is still logged, like a delayed message. The effect

@@ -7,7 +7,7 @@ Reading order: `declare` (the application's API), `ports` (the runtime's interfa
 may enter the log), `adapter` (holds a state with its sessions), `dispatcher` (applies entries), `execution`
 (the two ways to run a command), `backends` (store the state), `captures` (for snapshots), `clock` (the
 cluster clock) and `parts` (nested state machines). The other packages describe themselves: `encoding`,
-`evolution` and `values`, each of which builds on those before it, and `snapshots`, `built_in` and `executed`.
+`evolution` and `values`, each of which builds on those before it, and `snapshots` and `built_in`.
 
 `versions` supports rolling upgrades of a class, and `levels` those of Oarlock. `topics` says which queries a
 command can affect. `context` fixes the context variables with which the application's code runs.

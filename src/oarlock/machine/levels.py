@@ -99,4 +99,4 @@ class Since:
     # ---- Level 5
 
     STATEMENTS: Final = 5
-    """On SQLite, only the leader runs a command, and logs its statements: see `oarlock.machine.execution.on_leader`."""
+    """On SQLite, only the leader runs a command, and logs its statements: see `machine.execution`."""

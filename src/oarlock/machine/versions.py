@@ -2,8 +2,8 @@
 
 A cluster starts at version 1. A log entry switches the cluster to a higher version, so all members switch at
 the same index. The version switch is proposed only once every member's code supports the version
-(`oarlock.library.versions.rollout`), or together with a build (`oarlock.library.deployment.switch`). A new cluster
-switches before its first command.
+(`oarlock.library.versions.rollout`), or together with a build (`oarlock.library.deployment.switch`). A new
+cluster switches before its first command.
 """
 
 from __future__ import annotations

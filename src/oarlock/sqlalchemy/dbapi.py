@@ -172,7 +172,7 @@ class Connection:
         self._transaction, self._has_begun = None, False
         if transaction and (savepoints := self._savepoints()) and transaction in savepoints.open:
             writer = self._store.copy.writer
-            if not (writer.doom or writer.failure):  # Otherwise, the whole command is undone anyway.
+            if not (writer.abort_reason or writer.failure):  # Otherwise, the whole command is undone anyway.
                 savepoints.roll_back(transaction)
                 savepoints.release(transaction)
 

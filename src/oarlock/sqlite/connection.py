@@ -119,7 +119,7 @@ class Connection:
     Attributes:
         failure: The local error after which every statement fails.
         has_seen_corruption: Whether SQLite has reported any, even if that has only failed a call.
-        doom: Why the running command fails whatever it catches, as after INSERT OR ROLLBACK; or "".
+        abort_reason: Why the running command fails whatever it catches, as after INSERT OR ROLLBACK; or "".
         may_have_new_schema: Is set by each CREATE, ALTER and DROP.
         dropped: The kinds and names of what an upgrade has dropped explicitly, in lower case.
         written: The tables that the running command has written.
@@ -129,7 +129,7 @@ class Connection:
         self._path, self._writes = path, writes
         self.failure: DiskFailure | None = None
         self.has_seen_corruption = False
-        self.doom = ""
+        self.abort_reason = ""
         self.may_have_new_schema = True
         self.dropped: set[tuple[str, str]] = set()
         self._cursors: set[ref[sqlite3.Cursor]] = set()
@@ -245,7 +245,7 @@ class Connection:
             if self._writes:
                 self.written.note_statement(statement.sql)
         if (cursor.lastrowid or 0) >= ROWID_LIMIT:
-            self.doom = ROWID_TOO_HIGH
+            self.abort_reason = ROWID_TOO_HIGH
             self.check()
         return cursor
 
@@ -267,8 +267,8 @@ class Connection:
             raise self.failure
         if self._is_interrupted:
             raise _Interrupt
-        if self.doom:
-            raise UsageError(self.doom)
+        if self.abort_reason:
+            raise UsageError(self.abort_reason)
 
     def _fetch(self, fetch: Callable[[], T], source: _Source) -> T:
         self.check()
@@ -284,7 +284,7 @@ class Connection:
         """Doom the command if an error has ended the transaction, or if OR ROLLBACK would have."""
         is_conflict = getattr(error, "sqlite_errorcode", None) in _CONFLICTS
         if (on_conflict and is_conflict) or (self._writes and not self.raw.in_transaction):
-            self.doom = (
+            self.abort_reason = (
                 f"an error has rolled the whole command back ({error}): to continue after this error, use "
                 "ABORT instead of ROLLBACK"
             )

@@ -43,7 +43,7 @@ class Draft:
     def run(self, method: Callable[[], bytes], call: bytes = b"") -> Effects:
         """Record a method that returns its encoded result. An exception undoes it."""
         writer = self._writer
-        writer.doom, writer.is_exhausted = "", False
+        writer.abort_reason, writer.is_exhausted = "", False
         writer.recording = recording = Recording(self._copy.directory, call)
         self.is_finished = True
         try:

@@ -312,7 +312,7 @@ class WorkingCopy:
 
     def prepare_for_transaction(self, *, allows_checkpoints: bool) -> None:
         writer = self.writer
-        writer.doom = ""
+        writer.abort_reason = ""
         writer.check()
         if allows_checkpoints != self._has_checkpoints:
             writer.run(f"pragma wal_autocheckpoint = {_CHECKPOINT_PAGES if allows_checkpoints else 0}")
@@ -339,7 +339,7 @@ class WorkingCopy:
 
     def _in_shared_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self.writer
-        writer.doom = ""
+        writer.abort_reason = ""
         try:
             return self._in_savepoint("command", lambda: self.run_command(method, arguments), ())
         except BaseException as error:

@@ -114,24 +114,24 @@ class Writer(Connection):
                 self._run_checked(*TOUCH_SCHEMA)
         drawn: list[Any] = []
         self.chance.begin(drawn, None, statement.evaluates_definitions)
-        self.doom = _UNRECORDED  # Even a stack overflow must not come between a write and its record.
+        self.abort_reason = _UNRECORDED  # Even a stack overflow must not come between a write and its record.
         try:
             rows, columns, count, outcome = self._perform(statement, parameters)
         except (sqlite3.Error, MemoryError) as error:
             if isinstance(error, sqlite3.ProgrammingError):  # Python has refused to run it.
-                self.doom = ""
+                self.abort_reason = ""
             elif self._rules.error is None and _is_repeatable(error):
                 self._record(statement.sql, parameters, _outcome_of(error), drawn)
             else:
-                self.doom = f"{_UNRECORDED}: {self._rules.error or error}"
+                self.abort_reason = f"{_UNRECORDED}: {self._rules.error or error}"
             self._note_rollback(error, on_conflict=statement.rolls_back)
             self._examine(error, (statement.sql, parameters))
-            if not self.doom and self._has_high_rowid():  # OR FAIL keeps the earlier rows.
-                self.doom = ROWID_TOO_HIGH
+            if not self.abort_reason and self._has_high_rowid():  # OR FAIL keeps the earlier rows.
+                self.abort_reason = ROWID_TOO_HIGH
             raise
         self._record(statement.sql, parameters, outcome, drawn)
         if outcome[1] >= ROWID_LIMIT or (outcome[1] >= _RANDOM_ROWID_MIN and self._has_high_rowid()):
-            self.doom = ROWID_TOO_HIGH
+            self.abort_reason = ROWID_TOO_HIGH
             self.check()
         return self._result(rows, columns, count, outcome[1] if count else None)
 
@@ -139,12 +139,12 @@ class Writer(Connection):
         """Fail only the running command, if its transaction is going to be rolled back anyway."""
         if self.recording is None or code_of(cause) not in _CAUSED_BY_COMMANDS:
             super()._fail(cause)
-        self.is_exhausted, self.doom = True, f"{_UNRECORDED}: {cause}"
+        self.is_exhausted, self.abort_reason = True, f"{_UNRECORDED}: {cause}"
         raise cause from None
 
     def _fail_search(self, cause: BaseException) -> NoReturn:
         """End the transaction, in which SQLite would report every further write as corruption, too."""
-        self.is_exhausted, self.doom = True, STALE_FULL_TEXT
+        self.is_exhausted, self.abort_reason = True, STALE_FULL_TEXT
         super()._fail_search(cause)
 
     def _has_high_rowid(self) -> bool:
@@ -159,16 +159,16 @@ class Writer(Connection):
 
     def run_logged(self, sql: str) -> None:
         """Run a statement of Oarlock's own that belongs to the command, such as a savepoint."""
-        doom, self.doom = self.doom, self.doom or _UNRECORDED
+        abort_reason, self.abort_reason = self.abort_reason, self.abort_reason or _UNRECORDED
         self.run(sql)
         self._record(sql, None, _NO_OUTCOME, [])
-        self.doom = doom
+        self.abort_reason = abort_reason
 
     def _record(self, sql: str, parameters: Any, outcome: Outcome, drawn: list[Any]) -> None:
         if self.recording is not None:
             self.recording.add(sql, parameters, outcome, drawn)
         self.chance.begin()  # An unfinished SELECT may go on drawing.
-        self.doom = ""
+        self.abort_reason = ""
 
     def replay(self, sql: str, logged: Logged) -> str:
         """Run a logged statement. Return how its outcome differs, or "". Raises `DiskFailure`."""

@@ -119,9 +119,13 @@ def rounded(value, *, digits=2): return round(value, digits) if value in {0.1, 0
 """
 PROGRAM = """
 import dataclasses, oarlock, tariffs
-from oarlock.library.builds.identity import identify_build
-from oarlock.library.versions import code_identity
 from oarlock.machine import MachineAdapter
+try:
+    from oarlock.library.builds.identity import identify_build
+    from oarlock.library.versions import code_identity
+except ImportError:  # in 0.8
+    from oarlock.library.consistency.build_identity import identify_build
+    from oarlock.library.consistency import code_identity
 
 @dataclasses.dataclass
 class Line:

@@ -1,4 +1,4 @@
-"""Random SQLite commands under faults, and a planted bug against each rule of `oarlock.machine.execution.on_leader`."""
+"""Random SQLite commands under faults, and a planted bug against each rule of `execution.on_leader`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""The location to which a cluster writes its scheduled backups.
+"""Scheduled backups, and the restore. `oarlock.library.backups` has the format of the file.
 
-`settings` has the public `Backups`. `places` and `s3` read and write files there, `channel` limits the time
-for that, `catalog` decides what their names mean, `sites` tells their writers apart, and `store` combines
-these. `oarlock.library.member` has the schedule, and the restore at a start.
+`settings` has the public `Backups`. `schedule` writes one when it is due, after a `row_check`, and `sharing`
+notices members with different locations. `source` brings a member without data back, with `restore`.
+
+`store` is the location. `places` and `s3` read and write files there, `channel` limits the time for that,
+`catalog` decides what their names mean, and `sites` tells their writers apart.
 """

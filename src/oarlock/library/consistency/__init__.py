@@ -1,6 +1,7 @@
 """Detects and repairs a state that differs from what was acknowledged.
 
-`checked_machine` verifies a replay against `checksum_files`, and `replay` does so offline. `replica_check`
-compares the members by `replica_rules`, and `repair` replaces the state of one that differs. `peer_code`
-tracks the members' classes, and `code_rules` says what follows from them. `watchdog` reports slow commands.
+`checked_machine` records `checksum_files`, by which `replay_check` verifies a replay. `replica_check`
+compares the members by `replica_rules`, and `repair` replaces the state of one that differs.
+`deployment_watch` and `new_members` cover the edits that a program has not declared. `outside_state`,
+`chance_in_commands` and `watchdog` report commands that use other state, draw on chance, or are slow.
 """

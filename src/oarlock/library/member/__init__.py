@@ -1,9 +1,8 @@
-"""A library member: what runs in the process that has the log and the state.
+"""Starts a library member, connects its parts, runs its background tasks, and stops it.
 
-`local` starts and stops the member, `assembly` puts it on a `Node`, and `components` connects the rest.
-`safeguards` runs its checks.
-`admission` validates commands, `retries` holds back repeated ones, `proposer` batches the others, and
-`features` logs what has to precede them. `reads` runs queries, and `waits` parks callers until a result
-changes. `reachability` notices silent peers. `service` is the member's end of the client protocol, and
-`listener` offers it over TCP, with quotas on its `opened_sessions`.
+`local` starts and stops the member, after a `handover` of its data directory. `assembly` puts it on a `Node`,
+and `components` connects the other packages of the library. `tasks` runs the background work: `safeguards`
+for the checks, `snapshot_timing` with `snapshot_budget`, `reachability`, `tie_breaker`, `sqlite_versions` and
+`databases_of_0_7`. `monitoring` and `admin_requests` serve the operator. The remaining modules are warnings
+and helpers for these.
 """

@@ -1,7 +1,8 @@
 """`Reachability`: tells which of the other members a member cannot reach.
 
-Every member sends each other member an out-of-band message once a second: see `oarlock.library.versions.rollout`. So a
-follower notices a silent peer as well as the leader does, also while there is no leader.
+Every member sends each other member an out-of-band message once a second: see
+`oarlock.library.versions.rollout`. So a follower notices a silent peer as well as the leader does, also while
+there is no leader.
 """
 
 from __future__ import annotations

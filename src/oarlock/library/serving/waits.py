@@ -6,8 +6,8 @@ re-evaluated when a relevant deadline passes, such as the expiry of a key. Calle
 one evaluation. Waiting writes nothing to the log.
 
 To claim an item, a queue worker has to submit a `get` command. The worker is therefore woken as soon as a
-`put` is proposed, so that its `get` is replicated together with the `put` (`oarlock.library.serving.proposer`)
-or concurrently.
+`put` is proposed, so that its `get` is replicated together with the `put`
+(`oarlock.library.serving.proposer`) or concurrently.
 
 A consumer has one wait for all its queues. It joins the callers of each queue, so that an item still wakes
 only one worker, and it learns which of its queues have items.

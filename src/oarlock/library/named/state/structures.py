@@ -4,7 +4,7 @@ The methods are those of the batteries, with the name first: `Dict.set(key, valu
 `dict_set(name, key, value)`. Their names, parameters and defaults are a stored format, because the log has
 them. Values are opaque bytes, so members never need the code of their clients.
 
-ARCHITECTURE.md has the recipe for a new operation.
+`docs/internals/library.md` has the recipe for a new operation.
 """
 
 from __future__ import annotations

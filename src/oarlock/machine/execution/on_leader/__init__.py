@@ -8,4 +8,6 @@
    like any member. It logs a failure, too, because a deposed leader may have refused a call on old data.
 
 Raft's log matching then guarantees that every member runs the statements on the state from which they came.
+
+Reading order: `executor`, `entries`, `applying` (with the class `OnLeader`) and `signatures`.
 """
