@@ -48,6 +48,8 @@ _log = logging.getLogger("oarlock.node")
 
 GRACE_SECONDS = 5.0
 """How long an empty initial member waits for its confirmations while it hears from a leader."""
+REPLY_SECONDS = 5.0
+"""How long the start of an empty initial member waits for peers that have neither replied nor failed to."""
 _GAP_SECONDS = 1.0
 """A longer gap between a leader's messages counts as this long. The member may have been frozen or cut off,
 and so had no chance to ask the others."""
@@ -227,7 +229,9 @@ class Admission(HandshakePolicy):
         if not self._skip:
             if self._plan.claim_seconds and own.member in own.configuration.voters and not own.has_data:
                 await self._wait_until(lambda: False, self._plan.claim_seconds)
-            await self._wait_until(lambda: self._has_replies(is_new), self._timeout)
+            # A `Replica` only takes a new ID during its start, and cannot participate without the replies.
+            patience = max(self._timeout, REPLY_SECONDS) if self._missing else self._timeout
+            await self._wait_until(lambda: self._has_replies(is_new), patience)
         codes = [each.code for each in self._replies.values() if isinstance(each, HelloRejected)]
         if self.find_peers is not None and self._lost is None and RejectionCode.REMOVED in codes:
             await self.find_peers(True)

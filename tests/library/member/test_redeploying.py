@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import socket
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ from oarlock.library.member.monitoring import check_health
 from oarlock.node import admission, replacement, waiting
 from oarlock.raft import pauses
 from tests.library.fleet import Counter, fleet_in
-from tests.polling import until
+from tests.polling import PATIENCE, until, until_started
 
 pytestmark = pytest.mark.slow
 
@@ -244,3 +245,27 @@ async def test_every_kind_of_call_names_a_wrong_secret(fleet):
         ]
         errors = await asyncio.gather(*calls, return_exceptions=True)
         assert {number: error for number, error in enumerate(errors) if "same secret" not in str(error)} == {}
+
+
+async def test_a_wiped_member_rejoins_at_its_first_start_although_the_replies_are_slow(
+    fleet, tmp_path, monkeypatch
+):
+    fleet.initial = "abc"
+    await fleet.start("abc")
+    await until_started(fleet.members.values())
+    assert await fleet["c"].submit(Counter.add, 7) == 7
+    await fleet.stop("c")
+    shutil.rmtree(tmp_path / "c")
+    suspect, loop, verdicts = admission.Admission._suspect, asyncio.get_running_loop(), []
+
+    def suspect_late(self, *arguments, **options):
+        verdicts.append(loop.call_later(1.0, partial(suspect, self, *arguments, **options)))
+
+    # The replies that reveal the loss seem to take longer than an election timeout, as on a busy machine.
+    with monkeypatch.context() as slowly:
+        slowly.setattr(admission.Admission, "_suspect", suspect_late)
+        slowly.setattr(admission.Admission, "_has_replies", lambda self, is_new: not self._missing)
+        slowly.setattr(admission, "REPLY_SECONDS", PATIENCE)
+        await fleet.start("c", election_timeout=0.3)
+    assert verdicts
+    assert await fleet["c"].submit(Counter.add, 1) == 8
