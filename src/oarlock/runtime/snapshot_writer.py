@@ -145,10 +145,6 @@ class SnapshotWriter:
         """Whether a snapshot is being written."""
         return self._writing is not None
 
-    @property
-    def uncovered_bytes(self) -> int:
-        return self._bytes
-
     def disk_capacity(self, size: int) -> float:
         """Return the largest state for which the disk has room, or infinity if that is unknown.
 
