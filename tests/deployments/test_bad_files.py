@@ -92,14 +92,20 @@ async def test_an_unreadable_snapshot_keeps_no_follower_from_catching_up(hosts: 
     *_, late = await hosts.by_role()
     await hosts.stop(late)
     source, lost = await hosts.by_role()
-    for _ in range(10):
-        await hosts.members[source].submit(Board.run, ["insert into found values (1)"])
-    await hosts.members[source].snapshot()
+    leader, rows = hosts.members[source], 0
+    needed = await leader.snapshot() + 1
+    # For an election timeout, the leader keeps the entries that the stopped member lacks.
+    async with asyncio.timeout(PATIENCE):
+        while leader.status().first_index <= needed:
+            for _ in range(10):
+                await leader.submit(Board.run, ["insert into found values (1)"])
+            rows += 10
+            await leader.snapshot()
     await hosts.stop(lost)
     path = max((hosts.directory / source / "snapshots").glob("*.snap"))
     path.with_name("loop").symlink_to(path.name)  # Not even root can open a link to itself.
     path.with_name("loop").replace(path)
     await hosts.start(late, **options)
     await hosts.members[late].submit(Board.run, ["insert into found values (1)"])
-    assert await hosts.members[late].query(Board.select, "select count(*) from found") == [[11]]
+    assert await hosts.members[late].query(Board.select, "select count(*) from found") == [[rows + 1]]
     assert not max(path.parent.glob("*.snap")).is_symlink()
