@@ -241,7 +241,7 @@ async def test_a_leader_of_0_4_admits_nobody_itself_but_carries_out_the_changes(
     founder = await asyncio.create_subprocess_exec(
         *(sys.executable, "-c", _FOUNDER, fleet.directory / "a", fleet.url("a"), fleet.url("b")),
         env=os.environ | environment_of("5949400d", tmp_path_factory),
-        cwd=Path(__file__).parents[2],
+        cwd=Path(__file__).parents[3],
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
     )

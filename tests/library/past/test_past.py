@@ -380,7 +380,7 @@ def test_0_5_opens_a_directory_with_an_archive_and_leaves_a_gap(
     done = subprocess.run(
         [sys.executable, "-c", OLD_MEMBER, data, f"a={url}"],
         env=os.environ | environment_of(RELEASE_0_5, tmp_path_factory),
-        cwd=Path(__file__).parent,
+        cwd=Path(__file__).parents[1],
         capture_output=True,
         text=True,
         timeout=PATIENCE,
