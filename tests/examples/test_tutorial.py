@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import signal
 import socket
@@ -230,5 +231,8 @@ def test_ctrl_c_ends_a_member_without_a_traceback(terminals: Terminals, page: Pa
 
     insist(waits_for_the_others)
     terminals.processes[name].send_signal(signal.SIGINT)
+    # If the signal arrives just before Python blocks in a read, it is only handled once that read ends.
+    with contextlib.suppress(BrokenPipeError):
+        os.write(terminals.processes[name].stdin.fileno(), b"\n")
     assert terminals.processes[name].wait(PATIENCE) == 0, log.read_text()
     assert "Traceback" not in log.read_text()
