@@ -61,8 +61,8 @@ class StoreSource:
                     advise_at = math.inf
                     _log.warning(
                         "this member only joins a cluster, so it restores no backup. If all data is lost, "
-                        "run `oarlock replica restore` with %s on each host, and name the hosts in "
-                        "--initial-cluster",
+                        "run `oarlock replica restore --initial-cluster` with %s on each host, and name all "
+                        "hosts in that flag",
                         self.offer.path,
                     )
                 former, self.offer = self.offer, await store.call(self._read_offer)
