@@ -47,7 +47,7 @@ FIRST_BYTES = b"\x16\x03"
 """The first bytes of a TLS connection: a handshake record (RFC 8446, 5.1)."""
 _NO_TLS = "it does not speak TLS, which is required: use an https URL"
 HTTP_AT_PEER_PORT = (
-    "it speaks HTTP, but this port is for the other members. `oarlock doctor` and browsers need a server's "
+    "it speaks HTTP, but this port is for the other members. Monitoring and browsers need a server's "
     "client port, or the port that a Replica gets as `monitor=`"
 )
 _HTTP_METHODS = (b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PRI ")

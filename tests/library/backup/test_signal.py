@@ -153,7 +153,7 @@ async def test_members_that_only_join_say_that_they_would_not_restore(
     await lose(fleet, "ab")
     monkeypatch.setattr(backup_source, "_JOIN_SECONDS", 0.0)
     starting = asyncio.create_task(fleet.start("a", backups=backups, **only_join))
-    await until(lambda: f"`oarlock replica restore` with {shelf.files()[-1]}" in caplog.text)
+    await until(lambda: f"restore --initial-cluster` with {shelf.files()[-1]}" in caplog.text)
     await fleet.stop("a")
     with pytest.raises(oarlock.Stopped):
         await starting
