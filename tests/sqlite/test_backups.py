@@ -24,7 +24,8 @@ async def test_they_wait_for_the_entry_and_include_it(cluster, tmp_path, monkeyp
     command = asyncio.ensure_future(replica.submit(Bank.transfer, "ann", "bob", 1))
     await until(lambda: adapter.backend.is_busy)
     # The public methods first wait for a check of the rows, after which a long entry can begin.
-    calls = [back_up(runtime, adapter, tmp_path / "direct", None), runtime.write_snapshot()]
+    captures = replica._access._components.machine.snapshots
+    calls = [back_up(runtime, adapter, captures, tmp_path / "direct", None), runtime.write_snapshot()]
     tasks = [*map(asyncio.ensure_future, [*calls, replica.backup(tmp_path / "public"), replica.snapshot()])]
     done, _ = await asyncio.wait(tasks, timeout=0.1)
     may_apply.set()
