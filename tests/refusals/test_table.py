@@ -18,6 +18,7 @@ NO_REFUSALS = {
     "shortest lease": "a shorter lease is extended",
     "election timeout": "the member does not start",
     "in-flight requests per process to a `shared` member": "further requests wait",
+    "time for which a command on SQLite [keeps others waiting](sqlite.md#slow-commands)": "the command fails",
 }
 
 
