@@ -139,11 +139,12 @@ def test_the_doctor_needs_no_quorum_and_warns_until_certificates_are_renewed(hos
     host.init(f"--days 10 b={HOST}")
 
     def warns() -> None:
+        # The monitoring port opens early in the start, and the client port at its end.
         assert "expires in 10.0 days" in host.cli(f"doctor --endpoints {HOST}:{host.ports[7201]}", 1)
+        assert "expires in 10.0 days" in host.cli(f"doctor --config {ADMIN} --timeout 60", 1)
 
     with host.serving(until=b"EXTEND"):
         insist(warns)
-        assert "expires in 10.0 days" in host.cli(f"doctor --config {ADMIN} --timeout 60", 1)
         assert "admin.toml" in host.cli(f"replica status --config {CLIENT} --timeout 60", 2)
         host.cli(f"replica renew {STATE}")
         status = host.cli(f"replica status --config {ADMIN} --timeout 60", 1)
