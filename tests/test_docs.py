@@ -184,8 +184,8 @@ def test_the_class_on_sqlite_in_the_readme_sells_all_seats_or_none() -> None:
 
 
 @pytest.mark.promise
-def test_the_client_in_the_readme_works(oarlock_member: Any, capsys: Any) -> None:
-    exec(blocks(ROOT / "README.md", "python")[-1], {})
+def test_the_first_client_of_a_ready_member_works(oarlock_member: Any, capsys: Any) -> None:
+    exec(blocks(ROOT / "docs/choose.md", "python")[0], {})
     assert capsys.readouterr().out == "1\nsending to ann@example.org\n"
     assert oarlock_member.client.queue("mail").size() == 0
 

@@ -257,7 +257,7 @@ def replicate(shop: Shop) -> None:
 def whole_programs() -> dict[str, str]:
     """Return the whole programs of the guides by file name: those that define what they use."""
     found = {}
-    for page in [ROOT / "README.md", *sorted((ROOT / "docs/guide").rglob("*.md"))]:
+    for page in [ROOT / "README.md", ROOT / "docs/choose.md", *sorted((ROOT / "docs/guide").rglob("*.md"))]:
         if page.name == "flask-sqlalchemy.md":
             continue  # Its models have no annotations, as in most such applications. Another test runs it.
         for number, code in enumerate(blocks(page, "python")):

@@ -22,7 +22,8 @@ TUTORIAL = "examples/test_tutorial.py"
 OTHER_LIBRARY = "examples/test_other_libraries.py"
 
 RUN_BY = {
-    "README.md": [TUTORIAL, DOCS, DOCS, DOCS],
+    "README.md": [TUTORIAL, DOCS, DOCS],
+    "docs/choose.md": [DOCS],
     "docs/application.md": ["examples/test_application.py"] * 4,
     "docs/replicate.md": [TUTORIAL],
     "docs/start.md": ["ready/tutorial.py"] * 2,
