@@ -1,6 +1,5 @@
 """Scheduled backups against real S3 and SFTP servers, in a network namespace."""
 
-import re
 import shutil
 import subprocess
 import sys
@@ -32,5 +31,4 @@ def test_hosts_lose_all_disks_and_come_back_although_connections_stall(tmp_path,
     done = subprocess.run([*NAMESPACE, *program], cwd=ROOT, capture_output=True, text=True, timeout=550)
     assert done.returncode == 0, done.stdout + done.stderr + (tmp_path / "log").read_text()
     assert "all members came back" in done.stdout
-    # The finalizer of a file on a stalled SFTP connection can fail, which Python prints and ignores.
-    assert not re.search(r"Traceback.*\n(?!.*paramiko/sftp_file.py.* in __del__)", done.stderr)
+    assert "Traceback" not in done.stderr

@@ -23,7 +23,6 @@ Append = Callable[[bytes], object]
 _MIB = 1 << 20
 _PART_BYTES, _PARTS_MAX = 5 * _MIB, 9000
 """S3 takes at most 10,000 parts, of at least this size. An upload holds a few copies of one in memory."""
-_SFTP_BYTES = 32 << 10
 _COPY_BYTES_MAX = 5 << 30
 """S3 copies no larger file in one request."""
 _SECRETS = re.compile(r"(?<=://)[^?#]*:.*(?=@)|(?<=://)[^/]*(?=@)|(?<=\?).+")
@@ -233,8 +232,10 @@ class _Url:
         if not self._has_buckets:
             self._system.makedirs(self._root, exist_ok=True)
         part_bytes = max(_PART_BYTES, (size // _PARTS_MAX // _MIB + 1) * _MIB)
-        if self._is_sftp:  # It has no parts, and a large buffer would hide its progress.
-            part_bytes = _SFTP_BYTES
+        if self._is_sftp:
+            # It has no parts. A buffer would hide its progress, and paramiko cannot close a file whose buffer
+            # it fails to flush: its finalizer would try again, and print a traceback.
+            part_bytes = 0
         with self._system.open(self._path(name), "wb", block_size=part_bytes) as file:
             try:
                 yield file.write
