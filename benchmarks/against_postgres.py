@@ -15,11 +15,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import os
-import secrets
-import shutil
-import signal
-import subprocess
 import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
@@ -32,6 +27,7 @@ from uuid import UUID
 
 import asyncpg
 from harness import orm_shop, shop
+from harness.postgres import find_postgres, start_servers, wait_until
 from harness.report import machine, print_table, ratio_of_rounds, rounded, run_benchmark, warn_if_unoptimized
 from harness.shop_runs import (
     LONG_LOADS,
@@ -43,13 +39,9 @@ from harness.shop_runs import (
     adopt_shared_members,
     measure,
     start_oarlock,
-    stop,
 )
 from harness.systems import in_turn
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-
-from oarlock.errors import OarlockError
-from oarlock.server.processes import HOST, TIMEOUT
 
 POSTGRES = "PostgreSQL"
 ORM_ROWS = {
@@ -57,11 +49,6 @@ ORM_ROWS = {
     "orders, 32 callers": "orders with the ORM, 32 callers",
 }
 CONNECTIONS = max(load.callers for load in shop.LOADS.values())
-CONFIGURATION = """
-    synchronous_standby_names = 'ANY 1 (*)'
-    unix_socket_directories = ''
-    log_min_messages = panic
-"""
 SCHEMA = f"""
     create table stock (item integer primary key, count integer check (count >= 0));
     create table orders (id uuid primary key, body text);
@@ -72,50 +59,8 @@ PLACE = """
     update stock set count = count - 1 where item = $1 returning count
 """
 FIND = "select body from orders where id = $1"
-HAS_STANDBYS = "select count(*) = 2 from pg_stat_replication where sync_state = 'quorum'"
 
 Start = Callable[..., Awaitable[RunLoad]]
-
-
-async def wait_until(condition: Callable[[], Awaitable[Any]]) -> None:
-    async with asyncio.timeout(TIMEOUT):
-        while not await condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
-
-
-async def start_servers(
-    programs: Path, stack: AsyncExitStack, directory: Path, ports: list[int]
-) -> list[str]:
-    """Return the URLs of a new primary and its standbys."""
-    password = secrets.token_hex()
-    (directory / "password").write_text(password)
-    options = {"cwd": directory, "stdout": subprocess.DEVNULL, "env": {"PGPASSWORD": password}}
-    if os.geteuid() == 0:  # PostgreSQL refuses to run as root.
-        options["user"] = "nobody"
-        shutil.chown(directory, "nobody")
-
-    async def start(program: str, flags: str) -> asyncio.subprocess.Process:
-        return await asyncio.create_subprocess_exec(programs / program, *flags.split(), **options)
-
-    async def succeeds(program: str, flags: str) -> bool:
-        return await (await start(program, flags)).wait() == 0
-
-    for port in ports:
-        if port == ports[0]:
-            created = await succeeds("initdb", f"-D {port} -U shop -A scram-sha-256 --pwfile password")
-        else:
-            created = await succeeds("pg_basebackup", f"-D {port} -U shop -h {HOST} -p {ports[0]} -c fast -R")
-        if not created:
-            raise OarlockError("cannot create a PostgreSQL server; see its output above")
-        with (directory / f"{port}/postgresql.conf").open("a") as file:
-            file.write(CONFIGURATION)
-        server = await start("postgres", f"-D {port} -h {HOST} -p {port}")
-        stack.push_async_callback(stop, server, signal.SIGQUIT)
-        await wait_until(partial(succeeds, "pg_isready", f"-h {HOST} -p {port}"))
-    urls = [f"postgresql://shop:{password}@{HOST}:{port}/postgres" for port in ports]
-    async with asyncpg.create_pool(urls[0], min_size=1) as primary:
-        await wait_until(partial(primary.fetchval, HAS_STANDBYS))
-    return urls
 
 
 async def start_postgres(programs: Path, stack: AsyncExitStack, directory: Path, ports: list[int]) -> RunLoad:
@@ -181,12 +126,6 @@ async def measure_rows(
         )
         rows |= {ORM_ROWS[load]: result for load, result in results.items()}
     return rows
-
-
-def find_postgres() -> Path | None:
-    """Return the directory of the server's programs, which Debian does not put on the PATH."""
-    initdb = shutil.which("initdb") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
-    return Path(initdb).resolve().parent if initdb else None
 
 
 def main() -> None:
