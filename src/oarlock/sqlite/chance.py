@@ -13,8 +13,10 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any
+
+import msgspec
 
 from oarlock.errors import UsageError
 
@@ -44,6 +46,9 @@ LOCAL_FUNCTIONS = (
 _NOW = {"now", "subsec", "subsecond"}
 _LOCAL_MODIFIERS = {"localtime", "utc"}
 _SEED_BYTES = 32
+_RESULTS_MAX, _KEY_BYTES_MAX = 4096, 128
+"""The cache of a statement has room for the days of ten years, which take less than 1 MiB."""
+_encode = msgspec.msgpack.Encoder().encode
 
 
 class Chance:
@@ -57,8 +62,8 @@ class Chance:
 
     def __init__(self) -> None:
         self.is_allowed = self.has_drawn = False
-        self._calendar: sqlite3.Connection | None = None
-        """A connection that still has SQLite's own functions."""
+        self._calendar: sqlite3.Cursor | None = None
+        """Its connection still has SQLite's own functions."""
         self.begin()
 
     def begin(
@@ -73,16 +78,41 @@ class Chance:
         """
         self._drawn, self._logged, self._defines = drawn, logged, defines
         self._now, self._seed, self._count, self.has_read_clock = "", b"", 0, False
+        self._results: dict[str | bytes, Any] = {}
+        """The results of the calls that draw nothing when this statement repeats them."""
 
-    def call(self, name: str, arguments: tuple[Any, ...]) -> Any:
-        """Return the result of a SQL function. Raises `UsageError` or `sqlite3.Error`."""
-        if name in DATE_FUNCTIONS:
-            return self._date(name, arguments)
+    def function(self, name: str, on_error: Callable[[BaseException], None]) -> Callable[..., Any]:
+        """Return a SQL function. SQLite may call it for each row, so a cached result takes only this call.
+
+        Args:
+            on_error: Gets what the function raises, such as `UsageError` or `sqlite3.Error`.
+        """
+
+        def call(*arguments: Any) -> Any:
+            try:
+                # As tuples, the arguments 1 and 1.0 would be equal.
+                key = _encode((name, arguments)) if arguments else name
+                return self._results[key] if key in self._results else compute(name, arguments, key)
+            except BaseException as error:
+                on_error(error)
+                raise
+
+        compute = self._date if name in DATE_FUNCTIONS else self._local
+        return call
+
+    def _keep(self, key: str | bytes, result: Any) -> Any:
+        if len(key) <= _KEY_BYTES_MAX:
+            if len(self._results) >= _RESULTS_MAX:
+                self._results.clear()
+            self._results[key] = result
+        return result
+
+    def _local(self, name: str, arguments: tuple[Any, ...], key: str | bytes) -> Any:
         if name in _REFUSED or not self.is_allowed:
             advice = _REFUSED.get(name, NEEDS_UPGRADE)
             raise UsageError(f"the SQL function {name} would differ between members: {advice}")
         if name in _KEYWORDS:
-            return self._native(_KEYWORDS[name], self._time())
+            return self._keep(key, self._native(_KEYWORDS[name], self._time()))
         if name == "random" and not arguments:
             # SQLite avoids the lowest integer, too, for which abs() would fail.
             return max(int.from_bytes(self._random(8), signed=True), 1 - 2**63)
@@ -90,9 +120,9 @@ class Chance:
             return self._random(len(self._native("zeroblob", *arguments)) or 1)
         return self._draw(lambda: self._native(name, *arguments))
 
-    def _date(self, name: str, arguments: tuple[Any, ...]) -> Any:
+    def _date(self, name: str, arguments: tuple[Any, ...], key: str | bytes) -> Any:
         if not (dependency := dependency_of(name, *arguments)):
-            return self._native(name, *arguments)
+            return self._keep(key, self._native(name, *arguments))
         if not self.is_allowed:  # compat-level: 4
             raise UsageError(f"{dependency} in {name}() would differ between members: {NEEDS_UPGRADE}")
         if self._defines:
@@ -106,9 +136,9 @@ class Chance:
                 fixed[place] = self._time()
                 if word != "now" and name != "timediff":
                     fixed.append(word)
-        if dependency_of(name, *fixed):
+        if dependency_of(name, *fixed):  # The log has a value for each such call, even for a repeated one.
             return self._draw(lambda: self._native(name, *fixed))
-        return self._native(name, *fixed)
+        return self._keep(key, self._native(name, *fixed))
 
     def _time(self) -> str:
         self._now = self._now or self._draw(_read_clock)
@@ -131,21 +161,29 @@ class Chance:
         return value
 
     def _native(self, name: str, *arguments: Any) -> Any:
-        self._calendar = self._calendar or sqlite3.connect(":memory:", check_same_thread=False)
-        marks = ", ".join("?" * len(arguments))
-        return self._calendar.execute(f"select {name}({marks})", arguments).fetchone()[0]
+        self._calendar = self._calendar or sqlite3.connect(":memory:", check_same_thread=False).cursor()
+        return self._calendar.execute(_select(name, len(arguments)), arguments).fetchone()[0]
 
     def close(self) -> None:
         if self._calendar is not None:
-            self._calendar.close()
+            self._calendar.connection.close()
 
 
 def dependency_of(name: str, *arguments: Any) -> str:
     """Return what the call of a date function depends on besides its arguments, or ""."""
-    times, words = DATE_FUNCTIONS[name], [*map(_as_word, arguments)]
-    if not words[times] or _NOW.intersection(words[times]):
-        return "the current time"
-    return "the local time zone" if _LOCAL_MODIFIERS.intersection(words[times.stop :]) else ""
+    times = DATE_FUNCTIONS[name]
+    for each in arguments[times] or ["now"]:
+        if _as_word(each) in _NOW:
+            return "the current time"
+    for each in arguments[times.stop :]:
+        if _as_word(each) in _LOCAL_MODIFIERS:
+            return "the local time zone"
+    return ""
+
+
+@lru_cache
+def _select(name: str, argument_count: int) -> str:
+    return f"select {name}({', '.join('?' * argument_count)})"
 
 
 def _read_clock() -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sqlite3
 from functools import partial
-from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.sqlite.chance import DATE_FUNCTIONS, LOCAL_FUNCTIONS, Chance, built_in_functions, dependency_of
@@ -134,19 +133,16 @@ class Rules:
 
     def override_functions(self, connection: sqlite3.Connection) -> None:
         """Replace the nondeterministic functions, also where a column's default or a trigger calls them."""
+        function = partial(self.chance.function, on_error=self._note_error)
         for name in LOCAL_FUNCTIONS:
-            connection.create_function(name, -1, partial(self._call, name))
+            connection.create_function(name, -1, function(name))
         for name in DATE_FUNCTIONS.keys() & built_in_functions():
-            connection.create_function(name, -1, partial(self._call, name), deterministic=True)
+            connection.create_function(name, -1, function(name), deterministic=True)
         connection.create_function(HAS_READ_CLOCK, 0, lambda: self.chance.has_read_clock)
         connection.create_function(DEPENDENCY_OF, -1, dependency_of)
 
-    def _call(self, name: str, *arguments: Any) -> Any:
-        try:
-            return self.chance.call(name, arguments)
-        except BaseException as error:
-            self.error = error
-            raise
+    def _note_error(self, error: BaseException) -> None:
+        self.error = error
 
     def close(self) -> None:
         self.chance.close()
