@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from itertools import product, starmap
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 import oarlock
 from oarlock.library.member import assembly
 from oarlock.library.serving.overload import Lagging
+from oarlock.runtime.runtime import Runtime
 from oarlock.server.processes import HOST, PortReservation
 from tests.runtime.virtual_time import VirtualLoop
 
@@ -214,5 +217,48 @@ def test_slow_commands_at_the_start_of_a_burst_get_no_quick_ones_refused(run, in
         costs = [0.1] * 40 + [0.0] * 500
         await asyncio.gather(*(caller.submit(Kitchen.cook, *each) for each in enumerate(costs)))
         assert replica.machine.cooked == [*range(540)]
+
+    run(scenario)
+
+
+def test_a_burst_needs_no_timer_for_each_command(run):
+    async def scenario(replica):
+        loop = asyncio.get_running_loop()
+        with patch.object(loop, "call_at", wraps=loop.call_at) as call_at:
+            await asyncio.gather(*(replica.submit(Kitchen.cook, dish, 0.0) for dish in range(1000)))
+        assert call_at.call_count < 100
+
+    run(scenario)
+
+
+def test_each_waiting_command_ends_at_its_own_deadline(run):
+    async def scenario(replica):
+        clock = asyncio.get_running_loop().time
+
+        async def wait(delay: float, timeout: float) -> None:
+            await asyncio.sleep(delay)
+            began = clock()
+            with pytest.raises((oarlock.RequestTimeout, oarlock.Busy)):
+                await replica.within(timeout).submit(Kitchen.cook, 0)
+            assert clock() - began == pytest.approx(timeout, abs=0.002)
+
+        with patch.object(Runtime, "has_room", return_value=False):
+            async with asyncio.timeout(10):
+                await asyncio.gather(*starmap(wait, product([0, 0.3, 4], [2.2, 0.1, 1.0, 0.5, 0.51])))
+        assert replica.machine.cooked == []
+
+    run(scenario)
+
+
+def test_a_command_that_expires_while_the_loop_is_blocked_is_not_logged(run):
+    async def scenario(replica):
+        with patch.object(Runtime, "has_room", return_value=False):
+            call = asyncio.create_task(replica.within(1).submit(Kitchen.cook, 0))
+            await asyncio.sleep(0.11)
+        asyncio.get_running_loop().stand_still(2)
+        with pytest.raises(oarlock.RequestTimeout):
+            await call
+        await replica.submit(Kitchen.cook, 1)
+        assert replica.machine.cooked == [1]
 
     run(scenario)

@@ -44,6 +44,8 @@ _SWITCH_SECONDS = 2.0
 """How long a command that needs a newer state machine version waits for the cluster to upgrade."""
 _POLL_SECONDS = 0.02
 """How soon the lines notice the end of an obstacle that does not wake them."""
+_SWEEP_SECONDS = 0.5
+"""A waiting command only gets a timer this long before its deadline. Most leave their line earlier."""
 _CLOSED = "this member is not ready for commands"
 _STARTING = "the cluster is still starting"
 _FULL = "earlier commands are still pending"
@@ -76,6 +78,7 @@ class Admission:
         self._lines: dict[object, list[Ticket]] = {}
         self._numbers = count()
         self._poll: asyncio.TimerHandle | None = None
+        self._sweep: asyncio.TimerHandle | None = None
         commands = reads.machine.commands
         self._overload, self._renewals = Overload(reads.runtime), renewals_in(commands)
         self._renewing: set[int] = set()
@@ -271,11 +274,24 @@ class Admission:
         insort(self._lines.setdefault(ticket.caller, []), ticket, key=_number)
         self.waiting += 1
         self._waiting_bytes += len(ticket.data)
-        ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
+        self._sweep = self._sweep or self._loop.call_later(_SWEEP_SECONDS, self._start_timers)
+        if ticket.deadline <= self._loop.time() + _SWEEP_SECONDS:
+            ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
         if self._reads.router is not None:
             self._reads.router.wake = self.wake
         self._start_prerequisite(ticket)
         self.wake()
+
+    def _start_timers(self) -> None:
+        """Give a timer to each command whose deadline comes before the next sweep."""
+        now = self._loop.time()
+        self._sweep = self._loop.call_at(until := now + _SWEEP_SECONDS, self._start_timers)
+        tickets = chain.from_iterable(self._lines.values())
+        for ticket in [each for each in tickets if each.deadline <= until and each.timer is None]:
+            if ticket.deadline <= now:  # The loop was blocked, and the lines could move before a new timer.
+                self._expire(ticket)
+            else:
+                ticket.timer = self._loop.call_at(ticket.deadline, self._expire, ticket)
 
     def _leave(self, ticket: Ticket, error: BaseException | None = None) -> None:
         line = self._lines.pop(ticket.caller)
@@ -283,6 +299,9 @@ class Admission:
         if line:
             self._lines[ticket.caller] = line  # It has had its turn.
             line[0].obstacle = line[0].obstacle or ticket.obstacle
+        elif not self._lines and self._sweep is not None:
+            self._sweep.cancel()
+            self._sweep = None
         self.waiting -= 1
         self._waiting_bytes -= len(ticket.data)
         for each in (ticket.timer, ticket.task):
