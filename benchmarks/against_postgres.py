@@ -44,6 +44,7 @@ from harness.systems import in_turn
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 POSTGRES = "PostgreSQL"
+OTHER = ", other release"
 ORM_ROWS = {
     "orders, 1 caller": "orders with the ORM, 1 caller",
     "orders, 32 callers": "orders with the ORM, 32 callers",
@@ -142,6 +143,7 @@ def main() -> None:
     )
     add("--settings", nargs="+", choices=SETTINGS, default=["plain", "both"], help="default: plain both")
     add("--role", choices=["leader", "follower"], default="follower", help="of the callers' member")
+    add("--against", type=Path, help="also compare with the src directory of another release")
     add("--postgres", type=Path, default=find_postgres(), help="the directory with initdb and postgres")
     add("--directory", type=Path, default="/var/tmp", help="a directory on a disk (default: /var/tmp)")
     options = parser.parse_args()
@@ -149,6 +151,8 @@ def main() -> None:
         parser.error("found no PostgreSQL server: install one, or pass --postgres")
     if options.rounds < 1 or options.seconds <= 0:
         parser.error("--rounds and --seconds must be positive")
+    if options.against and not (options.against / "oarlock/__init__.py").exists():
+        parser.error(f"{options.against} has no package oarlock: pass the src directory of a checkout")
     warn_if_unoptimized()
     adopt_shared_members()
     ours = {}
@@ -158,7 +162,12 @@ def main() -> None:
             with_orm = partial(start_oarlock, shop.ORM, *arguments) if kind == "SQLite" else None
             ours[f"{kind}, {name}"] = partial(start_oarlock, kind, *arguments), with_orm
     theirs = partial(start_postgres, options.postgres), partial(start_postgres_with_orm, options.postgres)
-    systems = {POSTGRES: theirs, **ours}
+    systems = {POSTGRES: theirs}
+    for name, starts in ours.items():
+        systems[name] = starts
+        if options.against:
+            source = options.against.resolve()
+            systems[name + OTHER] = [each and partial(each, source=source) for each in starts]
     results = defaultdict(list)
     for number in range(options.rounds):
         for name in in_turn(list(systems), number):
@@ -169,12 +178,17 @@ def main() -> None:
     print(f"\n{machine()}; rounds: {options.rounds}")
     print(f"Oarlock's callers are at a {options.role}, and its columns are ratios to {POSTGRES}")
     for heading, field, unit in (("rate", "rate", "/s"), ("CPU time per call", "cpu", "µs")):
-        rows = []
+        rows, changes = [], []
         for load in [*shop.LOADS, *ORM_ROWS.values()]:
             values = {name: [getattr(each, field) for each in results[name, load]] for name in systems}
             ratios = [ratio_of_rounds(values[name], values[POSTGRES]) for name in ours]
             rows.append([load, rounded(median(values[POSTGRES]), unit), *ratios])
-        print_table([heading, *systems], rows)
+            if options.against:
+                changes.append(
+                    [load, *(ratio_of_rounds(values[name], values[name + OTHER]) for name in ours)]
+                )
+        print_table([heading, POSTGRES, *ours], rows)
+        print_table([f"{heading}, over the other release's", *ours], changes)
 
 
 if __name__ == "__main__":
