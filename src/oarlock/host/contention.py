@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from typing import NamedTuple
 
 from oarlock.host.clock import monotonic
 
+SHORT_SWITCH_INTERVAL = 0.0005
+"""Beside a busy thread, a member waits for one switch interval after each of its system calls."""
+_DEFAULT_SWITCH_INTERVAL = 0.005
 _SHARE_MIN = 0.2
 """The share of a delay that the evidence has to cover. A busy machine gives a process only part of a core."""
 
@@ -32,6 +36,10 @@ class ThreadUsage(NamedTuple):
 
             sleeps = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
         return cls(monotonic(), own, time.process_time() - own, sleeps)
+
+
+def has_default_switch_interval() -> bool:
+    return math.isclose(sys.getswitchinterval(), _DEFAULT_SWITCH_INTERVAL)
 
 
 def has_waited_for_gil(before: ThreadUsage, after: ThreadUsage, delay: float) -> bool:

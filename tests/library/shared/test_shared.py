@@ -33,6 +33,8 @@ if type_reference.in_member:  # its process imports this file
     handover.HANDOVER_SECONDS = 0.1
     if "LINGERS_FOR_LONG" in os.environ:
         service.LINGER_SECONDS = 2 * PATIENCE
+    if "SWITCH_INTERVAL" in os.environ:
+        sys.setswitchinterval(float(os.environ["SWITCH_INTERVAL"]))
 
 
 class OutOfStock(Exception):
@@ -70,6 +72,10 @@ class Shop(Parts):
     @oarlock.command
     def repeat(self, text: str) -> str:
         return text
+
+    @oarlock.query
+    def switch_interval(self) -> float:
+        return sys.getswitchinterval()
 
     @oarlock.query
     def price(self, item: str) -> dict[str, tuple[Decimal, datetime]]:
@@ -492,3 +498,16 @@ async def test_a_program_and_its_forked_child_use_the_member_without_more_ado(
     )
     assert done.returncode == 0
     assert sorted(done.stdout.splitlines()) == ["1", "2 a", "3 a"]
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("chosen", [None, 0.005])
+async def test_the_member_shortens_its_switch_interval_unless_the_program_sets_one(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, chosen: float | None
+) -> None:
+    if chosen:
+        monkeypatch.setenv("SWITCH_INTERVAL", str(chosen))
+    before = sys.getswitchinterval()
+    async with machine.replica() as replica:
+        assert await replica.query(Shop.switch_interval) == pytest.approx(chosen or 0.0005)
+        assert sys.getswitchinterval() == before

@@ -18,6 +18,7 @@ import msgspec
 
 from oarlock.errors import OarlockError, UsageError
 from oarlock.host.concurrency.runner import fastest_runner
+from oarlock.host.contention import SHORT_SWITCH_INTERVAL, has_default_switch_interval
 from oarlock.host.forks import keep_from_children
 from oarlock.host.standard_streams import fill_standard_streams
 from oarlock.library import type_reference
@@ -57,6 +58,8 @@ def main() -> None:
         return  # the worker has exited meanwhile, and the next one starts another process
     start = decode_start(encoded)
     directory = Path(os.fsdecode(start.data_dir))
+    if has_default_switch_interval():  # The program is imported later, so its own choice wins, too.
+        sys.setswitchinterval(SHORT_SWITCH_INTERVAL)
     try:
         machine: MachineAdapter | UsageError = _build(start)
     except UsageError as error:
