@@ -6,10 +6,12 @@ import _thread
 import gc
 import signal
 import time
+from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -40,6 +42,8 @@ def now(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[float]]:
     """A clock for the record of activities, which the test advances."""
     clock = [-1000.0]  # No real collection falls into its periods.
     monkeypatch.setattr(pauses, "monotonic", lambda: clock[0])
+    monkeypatch.setattr(pauses, "_finished_queries", deque())
+    monkeypatch.setattr(pauses, "_running_queries", {})
     pauses._finished.clear()
     yield clock
     pauses._finished.clear()
@@ -66,6 +70,49 @@ def test_work_on_the_loop_counts_before_work_in_another_thread(now: list[float])
     assert cause_of_pause(began, now[0]) == "loading"
     pauses.note_activity("command", 0.6)
     assert cause_of_pause(began, now[0]) == "command"
+
+
+def run_query(now: list[float], name: str, seconds: float) -> None:
+    with pauses.slow_query(name):
+        now[0] += seconds
+
+
+def starvation_log(*, is_shared: bool = True) -> pause_findings.StarvationLog:
+    return pause_findings.StarvationLog(lambda: Mock(ready=None), is_shared=is_shared)
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("interval", [0.005, 0.0005])
+def test_the_warning_advises_only_what_is_not_done_yet(
+    is_shared: bool, interval: float, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("sys.getswitchinterval", lambda: interval)
+    starvation_log(is_shared=is_shared).report("threads", 1.0)
+    assert ("shared=True" in caplog.text) == (not is_shared)
+    assert ("setswitchinterval" in caplog.text) == (interval == 0.005)
+
+
+def test_the_warning_names_each_slow_query_once_but_not_those_that_it_delays(
+    now: list[float], caplog: pytest.LogCaptureFixture
+) -> None:
+    log = starvation_log()
+    for name in ("report", "report", "export"):
+        run_query(now, name, 1.0)
+        for _ in range(30):
+            run_query(now, "page", 0.1)
+        log.report("threads", 1.5)
+        now[0] += 60
+    first, second = caplog.messages
+    assert "the slow query 'report'" in first
+    assert "the slow query 'export'" in second
+
+
+def test_the_warning_blames_no_old_or_short_query(now: list[float], caplog: pytest.LogCaptureFixture) -> None:
+    run_query(now, "old", 10.0)
+    now[0] += 60
+    run_query(now, "short", 0.1)
+    starvation_log().report("threads", 1.5)
+    assert "held the GIL: compute in other processes" in caplog.text
 
 
 def test_a_collection_counts_before_the_work_that_it_interrupts() -> None:

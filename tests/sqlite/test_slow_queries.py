@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
@@ -13,6 +14,7 @@ import msgspec
 import pytest
 
 import oarlock
+from oarlock.host import pauses
 from oarlock.library.remote.messages import Query, Result
 from oarlock.library.serving import slow_queries
 from oarlock.machine.backends.base import QueryInterrupted
@@ -93,6 +95,17 @@ async def test_it_sees_one_state_while_writes_continue_and_is_not_cached(caller:
     may_finish.set()
     assert await report == (0, 0)
     assert await stale.query(Reports.report) == (1, 1)
+
+
+async def test_a_warning_can_name_it_during_and_after_its_run(
+    caller: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pauses, "_finished_queries", deque())
+    report = await begin(caller.query(Reports.report))
+    await until(lambda: pauses.slowest_query(PATIENCE, 0.0) == "report")
+    may_finish.set()
+    await report
+    assert pauses.slowest_query(PATIENCE, 0.0) == "report"
 
 
 async def test_it_ends_at_its_timeout_whatever_it_catches(caller: Any) -> None:

@@ -30,9 +30,14 @@ class _Span(NamedTuple):
     began: float
     ended: float
 
+    def overlap(self, began: float, ended: float) -> float:
+        return max(min(self.ended, ended) - max(self.began, began), 0.0)
+
 
 _finished: deque[_Span] = deque(maxlen=_SPANS_MAX)
 _running: dict[object, _Span] = {}
+_finished_queries: deque[tuple[str, _Span]] = deque(maxlen=_SPANS_MAX)
+_running_queries: dict[object, tuple[str, _Span]] = {}
 _collection_starts: deque[float] = deque(maxlen=_COLLECTIONS_MAX)
 _collection_ends: deque[float] = deque(maxlen=_COLLECTIONS_MAX)
 
@@ -74,6 +79,31 @@ def note_activity(cause: Cause, seconds: float) -> None:
 
 
 @contextmanager
+def slow_query(name: str) -> Iterator[None]:
+    """Note that this thread runs a query. That alone explains no pause, because SQLite needs no GIL."""
+    key, span = object(), _Span("threads", get_ident(), monotonic(), float("inf"))
+    _running_queries[key] = name, span
+    try:
+        yield
+    finally:
+        del _running_queries[key]
+        _finished_queries.append((name, span._replace(ended=monotonic())))
+
+
+def slowest_query(period: float, seconds_min: float) -> str | None:
+    """Return the query with the longest run in the last `period` seconds.
+
+    Only queries whose runs add up to `seconds_min` count. The sum does not decide, because frequent quick
+    queries also move to threads while a slow one delays them.
+    """
+    now, runs = monotonic(), defaultdict[str, list[float]](list)
+    for name, span in (*_finished_queries.copy(), *_running_queries.copy().values()):
+        runs[name].append(span.overlap(now - period, now))
+    suspects = [name for name in runs if sum(runs[name]) >= seconds_min]
+    return max(suspects, key=lambda name: max(runs[name]), default=None)
+
+
+@contextmanager
 def watching_collections() -> Iterator[None]:
     """Note the garbage collections during the block."""
     gc.callbacks.append(_on_collection)
@@ -106,7 +136,7 @@ def cause_of_pause(began: float, ended: float) -> Cause:
             seconds = collecting
         else:
             seconds = here if span.thread == get_ident() else elsewhere
-        seconds[span.cause] += max(min(span.ended, ended) - max(span.began, began), 0.0)
+        seconds[span.cause] += span.overlap(began, ended)
     for seconds in (collecting, here, elsewhere):
         if sum(seconds.values()) >= (ended - began) / 2:
             return max(seconds, key=seconds.__getitem__)

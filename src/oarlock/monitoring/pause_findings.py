@@ -5,7 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 
+from oarlock.host.contention import SHORT_SWITCH_INTERVAL, has_default_switch_interval
+from oarlock.host.pauses import slowest_query
 from oarlock.monitoring.findings import Finding, warning
+from oarlock.runtime.pauses import PERIOD_SECONDS
 from oarlock.runtime.status import Status
 
 _log = logging.getLogger("oarlock.runtime")
@@ -13,6 +16,7 @@ _log = logging.getLogger("oarlock.runtime")
 RECENT_SECONDS = 300.0
 """For how long a pause is reported."""
 _SMALLER = "keep the state smaller, or if this causes elections, raise the election timeout on all members"
+_SHARE = "pass shared=True to Replica (lock(name) then replaces leadership())"
 _CAUSES = {
     "snapshot": ("a snapshot", _SMALLER),
     "checksum": ("a checksum of its state", _SMALLER),
@@ -24,9 +28,8 @@ _CAUSES = {
     ),
     "threads": (
         "other threads of its process, which held the GIL",
-        "compute in other processes. If the member has no process of its own yet, pass shared=True to "
-        "Replica (lock(name) then replaces leadership()). sys.setswitchinterval(0.0005) shortens the waits "
-        "for threads that run Python code",
+        "compute in other processes, and look in the member's log for a slow query. If the member has no "
+        f"process of its own yet, {_SHARE}",
     ),
     "application": (
         "the application's own code, which blocked the event loop, unless "
@@ -51,17 +54,40 @@ def _causes_for(status: Status) -> dict[str, tuple[str, str]]:
 
 
 class StarvationLog:
-    """Warns that a member is starved, once for each cause."""
+    """Warns that a member is starved, once for each cause and each slow query."""
 
-    def __init__(self, status: Callable[[], Status]) -> None:
-        self._status = status
-        self._reported: set[str] = set()
+    def __init__(self, status: Callable[[], Status], *, is_shared: bool) -> None:
+        self._status, self._is_shared = status, is_shared
+        self._reported: set[tuple[str, str | None]] = set()
 
     def report(self, cause: str, seconds: float) -> None:
-        if cause not in self._reported:
-            self._reported.add(cause)
-            text = "this member could not run for %.1f s, which delays its calls. The cause was %s: %s"
-            _log.warning(text, seconds, *_causes_for(self._status())[cause])
+        query = slowest_query(max(seconds, PERIOD_SECONDS), seconds / 2) if cause == "threads" else None
+        if (cause, query) in self._reported:
+            return
+        self._reported.add((cause, query))
+        causes = _causes_for(self._status())
+        description, advice = causes[cause]
+        if cause == "threads" and causes is _CAUSES:
+            advice = self._advice_on_threads(query)
+        if query:
+            description += f" while the slow query {query!r} ran"
+        text = "this member could not run for %.1f s, which delays its calls. The cause was %s: %s"
+        _log.warning(text, seconds, description, advice)
+
+    def _advice_on_threads(self, query: str | None) -> str:
+        """Return the remedies that this process does not use yet."""
+        if query:
+            remedies = ["let SQL do that query's work, or run it on a follower that serves no other calls"]
+        else:
+            remedies = ["compute in other processes"]
+        if not self._is_shared:
+            remedies.append(f"To separate the member from your own threads, {_SHARE}")
+        if has_default_switch_interval():
+            remedies.append(
+                f"sys.setswitchinterval({SHORT_SWITCH_INTERVAL}) shortens the waits for threads that run "
+                "Python code"
+            )
+        return ". ".join(remedies)
 
 
 def pause_findings(status: Status, name: str) -> Iterator[Finding]:

@@ -20,6 +20,7 @@ from oarlock.host.addresses import advertised_urls, is_loopback, parse_peer_url
 from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.background import allow_at_exit
+from oarlock.library import type_reference
 from oarlock.library.backup.settings import Backups
 from oarlock.library.backup.source import StoreSource
 from oarlock.library.config_files import Credentials
@@ -313,7 +314,7 @@ class _Embedded(Application):
         runtime.explain_timeout = partial(connection_problem, runtime)
         loop = asyncio.get_running_loop()
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
-        starvation = StarvationLog(runtime.status)
+        starvation = StarvationLog(runtime.status, is_shared=type_reference.in_member)
         parts.callback(runtime.spawn(watch_pauses(runtime, starvation.report)).cancel)
         if self._machine.archive is not None:
             parts.callback(runtime.spawn(_keep_trimmed(self._machine.archive)).cancel)

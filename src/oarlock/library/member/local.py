@@ -310,7 +310,8 @@ class LocalAccess(MemberAccess):
         reads, loop = self.frontend.reads, self._own_loop
         with suppress(QueryInterrupted):  # Only another thread can wait for a slow query.
             return loop.call(partial(reads.peek, run, briefly=loop.runs and not loop.is_here), timeout)
-        return loop.wait_for(partial(reads.read_slowly, run, timeout), timeout + GRACE_SECONDS)
+        read = partial(reads.read_slowly, question.method.__name__, run, timeout)
+        return loop.wait_for(read, timeout + GRACE_SECONDS)
 
     def _function_of(self, question: QueryCall) -> Callable[..., Any]:
         """Return the function that answers a query, which the caller may have taken from a base class.

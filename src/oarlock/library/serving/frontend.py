@@ -132,15 +132,18 @@ class Frontend:
     ) -> Awaitable[Any]:
         """Run a query for a caller in this process, which may pass the result of `prepare_query`."""
         run = run or prepare_query(question.machine, question.method, question.args, question.kwargs)
+        here = partial(self._query_here, question.method.__name__, run, max_staleness)
         if (router := self.reads.router) is None:
-            return self._query_here(run, max_staleness, timeout)
+            return here(timeout)
         elsewhere = partial(self._forward_query, router, question, max_staleness)
-        return router.read(partial(self._query_here, run, max_staleness), elsewhere, timeout, is_brief=True)
+        return router.read(here, elsewhere, timeout, is_brief=True)
 
-    async def _query_here(self, run: Callable[[], Any], max_staleness: float, timeout: float) -> Any:
+    async def _query_here(
+        self, name: str, run: Callable[[], Any], max_staleness: float, timeout: float
+    ) -> Any:
         deadline = self._loop.time() + timeout
         await self.reads.barrier(timeout, max_staleness)
-        return await self.reads.read_current(run, timeout, max_staleness, deadline)
+        return await self.reads.read_current(run, timeout, max_staleness, deadline, name)
 
     async def _forward_query(
         self, router: Routing, question: QueryCall, max_staleness: float, timeout: float

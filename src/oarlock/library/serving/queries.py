@@ -71,7 +71,7 @@ class Queries:
         reads, run, draft = self._reads, query.run, None
         deadline = self._clock() + timeout
         if not self._queued or query.call not in self._queued:  # Hashing a large call takes time.
-            draft = await reads.read_current(run, timeout, max_staleness)
+            draft = await reads.read_current(run, timeout, max_staleness, name=query.name)
             if type(draft) is bytes:
                 self._long.discard(query.prefix + query.name)
                 return Result(draft, *self._position(with_age))
@@ -82,7 +82,9 @@ class Queries:
             position = self._position(with_age)
             while not isinstance(draft, bytes | TooLarge):
                 if draft is None:
-                    draft = await reads.read_current(run, self._left(deadline), max_staleness)
+                    draft = await reads.read_current(
+                        run, self._left(deadline), max_staleness, name=query.name
+                    )
                     position = self._position(with_age)
                 else:
                     draft, run = await draft.encode(), partial(query.run, in_slices=False)

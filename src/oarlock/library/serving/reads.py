@@ -270,11 +270,13 @@ class Reads:
         timeout: float,
         max_staleness: float = 0.0,
         deadline: float | None = None,
+        name: str = "",
     ) -> T:
         """Run a query after `barrier`. If a key or lease may have expired, first advance the cluster time.
 
         Args:
             deadline: When the timeout expires on the loop's clock, if it has begun earlier.
+            name: What a warning calls the query if it is slow.
         """
         called = math.inf
         try:
@@ -294,11 +296,12 @@ class Reads:
                     return self.read_briefly(query, QueryClock(self.machine.time))
         except QueryInterrupted:
             pass
-        return await self.read_slowly(query, timeout if deadline is None else deadline - self._loop.time())
+        left = timeout if deadline is None else deadline - self._loop.time()
+        return await self.read_slowly(name, query, left)
 
-    async def read_slowly(self, query: Callable[[], T], timeout: float) -> T:
+    async def read_slowly(self, name: str, query: Callable[[], T], timeout: float) -> T:
         """Run a query that was interrupted. It needs no tick, because nothing in a database expires."""
-        result = await self._slow.run(query, timeout)
+        result = await self._slow.run(name, query, timeout)
         self._valid_until = None
         return result
 

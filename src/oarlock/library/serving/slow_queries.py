@@ -18,6 +18,7 @@ from typing import TypeVar
 
 from oarlock.errors import Busy, RequestTimeout
 from oarlock.host.concurrency.threads import start_thread
+from oarlock.host.pauses import slow_query
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.base import Pin, QueryInterrupted
 from oarlock.machine.clock import QueryClock
@@ -93,7 +94,7 @@ class SlowQueries:
             while self.has_interrupted:  # noqa: ASYNC110 (it ends with the next iteration)
                 await asyncio.sleep(0)
 
-    async def run(self, query: Callable[[], T], timeout: float) -> T:
+    async def run(self, name: str, query: Callable[[], T], timeout: float) -> T:
         """Run a query in a thread, until the timeout or until this call is cancelled."""
         if self._pending >= PENDING_MAX:
             raise Busy(f"{PENDING_MAX} slow queries are already pending: give them an index, or retry later")
@@ -102,12 +103,12 @@ class SlowQueries:
             async with _within(timeout):
                 while True:
                     with suppress(QueryInterrupted):  # The database is being migrated or replaced.
-                        return await self._run_once(query)
+                        return await self._run_once(name, query)
                     await asyncio.sleep(_RETRY_SECONDS)
         finally:
             self._pending -= 1
 
-    async def _run_once(self, query: Callable[[], T]) -> T:
+    async def _run_once(self, name: str, query: Callable[[], T]) -> T:
         results: list[T] = []
         errors: list[BaseException] = []
         has_ended = asyncio.Event()
@@ -118,7 +119,7 @@ class SlowQueries:
 
         def work(pin: Pin, version: int, clock: QueryClock) -> None:
             try:
-                with closing(pin):
+                with closing(pin), slow_query(name):
                     results.append(pin.read(partial(self._machine.read, at_version(version)(query), clock)))
             except BaseException as error:
                 errors.append(error)
