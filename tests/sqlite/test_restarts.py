@@ -7,6 +7,7 @@ import os
 import shutil
 import sqlite3
 import threading
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ import pytest
 import oarlock
 from oarlock.library.member import snapshot_timing
 from oarlock.sqlite import capture, statement_log
+from oarlock.sqlite.keeper import SqliteKeeper
 from oarlock.sqlite.kept_copy import MARKER
 from oarlock.sqlite.store import Store
 from oarlock.storage import DiskSnapshots
@@ -227,12 +229,88 @@ def flip(path: Path, offset: int) -> None:
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
+def flip_in_row(path: Path) -> None:
+    flip(path, path.read_bytes().index(b"eve" + (1000).to_bytes(2)) + 4)
+
+
+async def test_a_copy_with_a_flipped_bit_is_rebuilt(cluster: Cluster, tmp_path: Path) -> None:
+    await stopped_bank(cluster)
+    flip_in_row(kept(tmp_path))
+    await check_bank(await cluster.start(Bank))
+
+
+@pytest.fixture
+def may_verify(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
+    """Makes each database count as large, and holds its check in the background back."""
+
+    def verify_late(keeper: SqliteKeeper) -> None:
+        assert event.wait(PATIENCE)
+        verify(keeper)
+
+    verify, event = SqliteKeeper.verify, threading.Event()
+    monkeypatch.setattr("oarlock.sqlite.kept_copy._FRONT_BYTES", 4096)
+    monkeypatch.setattr("oarlock.library.consistency.replica_check.ReplicaCheck._add_state", lambda *_: None)
+    monkeypatch.setattr(SqliteKeeper, "verify", verify_late)
+    yield event
+    event.set()
+
+
+@pytest.mark.parametrize("first", ["check", "snapshot", "last snapshot", "idle stop"])
+async def test_a_flipped_bit_in_a_large_copy_does_not_outlast_the_next_start(
+    cluster: Cluster, tmp_path: Path, may_verify: threading.Event, first: str
+) -> None:
+    await stopped_bank(cluster)
+    flip_in_row(kept(tmp_path))
+    before, replica = snapshots(tmp_path), await cluster.start(Bank)
+    cents = 0 if first == "idle stop" else 1
+    if cents:
+        await replica.submit(Bank.transfer, "ann", "bob", cents)
+    if first == "check":
+        runtime = replica._access.running()
+        may_verify.set()
+        await until(runtime.failed.done)
+    elif first == "snapshot":
+        with pytest.raises(oarlock.OarlockError):
+            await replica.snapshot()
+    await replica.close()
+    may_verify.set()
+    assert (snapshots(tmp_path), kept(tmp_path)) == (before, None)
+    replica = await cluster.start(Bank)
+    assert await replica.query(Bank.balances) == {"ann": 995 - cents, "bob": 1005 + cents, "eve": 1000}
+
+
+async def test_commands_do_not_disturb_the_check_of_a_large_copy(
+    cluster: Cluster, tmp_path: Path, may_verify: threading.Event
+) -> None:
+    await stopped_bank(cluster)
+    replica = await cluster.start(Bank)
+    await replica.submit(Bank.transfer, "ann", "bob", 1, "x" * 100_000)
+    copy = replica._adapter.backend.store.copy
+    copy.checkpoint()
+    may_verify.set()
+    await until(lambda: not copy.holds)
+    await replica.close()
+    assert kept(tmp_path) is not None
+
+
+async def test_a_large_copy_that_is_replaced_before_its_check_stops_no_member(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("oarlock.sqlite.kept_copy._FRONT_BYTES", 4096)
+    monkeypatch.setattr("oarlock.runtime.last_snapshot.LastSnapshot.verify_state", lambda *_: None)
+    await stopped_bank(cluster)
+    backend = (await cluster.start(Bank))._adapter.backend
+    assert backend.keeper.is_unverified
+    backend.store.replace(None)
+    backend.keeper.verify()
+
+
 async def test_a_restart_rebuilds_a_copy_in_which_damage_was_seen(cluster: Cluster, tmp_path: Path) -> None:
     await stopped_bank(cluster)
     with closing(sqlite3.connect(f"file:{kept(tmp_path)}?immutable=1", uri=True)) as database:
         [(page,)] = database.execute("select rootpage from sqlite_schema where name = 'audit'")
-    flip(kept(tmp_path), (page - 1) * 4096)
     replica = await cluster.start(Bank)
+    flip(replica._adapter.backend.store.copy.path, (page - 1) * 4096)
     await replica.query(Bank.balances)
     with pytest.raises(oarlock.StorageError):
         await replica.snapshot()

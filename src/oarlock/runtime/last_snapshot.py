@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
@@ -35,6 +36,7 @@ class LastSnapshot:
     ) -> None:
         self._keeper, self._owner, self._differs_from_all = keeper, owner, differs_from_all
         self.is_state_kept = False
+        self._verifying: asyncio.Task[None] | None = None
 
     @property
     def has_kept_copy(self) -> bool:
@@ -44,6 +46,22 @@ class LastSnapshot:
         """Return whether the kept database equals a snapshot, and so takes the place of its data."""
         self.is_state_kept = self._keeper is not None and self._keeper.claim(self._name_of(stored))
         return self.is_state_kept
+
+    def verify_state(self, in_thread: InThread, fail: Callable[[BaseException], None]) -> None:
+        """Begin to read what the start has not read of a kept database. Damage stops the member."""
+
+        async def verify(keeper: Keeper) -> None:
+            try:
+                await in_thread(keeper.verify)
+            except Exception as error:
+                fail(error)
+
+        if self._keeper is not None and self._keeper.is_unverified:
+            self._verifying = asyncio.create_task(verify(self._keeper))
+
+    def close(self) -> None:
+        if self._verifying is not None:
+            self._verifying.cancel()
 
     def _name_of(self, stored: StoredSnapshot) -> str:
         """Identify a snapshot for the `Keeper`. A recovery or a replacement changes one of the two IDs."""

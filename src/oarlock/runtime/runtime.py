@@ -242,6 +242,7 @@ class Runtime:
         ready_loop = self._assemble(start, snapshots)
         if self._last_snapshot.is_state_kept and start.snapshot is not None:
             self._snapshots.check_data(start.snapshot)
+            self._last_snapshot.verify_state(self.in_thread, self.fail)
         if start.unreadable is not None:
             self.halt(start.unreadable)
         del start  # the core has its own copy of the log, and trims it
@@ -411,6 +412,7 @@ class Runtime:
             if drain is not None and not (self.failed.done() or self.removed.done()):
                 self._last_snapshot.warn_of_replay(self._snapshots.newest, drain)
             await self._keep_state()
+            self._last_snapshot.close()
         self._proposals.close()
         self._reads.close()
         await self._storage.close()

@@ -74,6 +74,7 @@ class DatabaseCapture:
         No checkpoint goes beyond the state of an open read transaction, so the file then stays as it is.
         """
         with self._reporting(), closing(connect(self._source.path)) as connection:
+            self._source.finish_file_check()
             [(is_busy, pages, moved)] = connection.execute("pragma wal_checkpoint(passive)")
         return not is_busy and pages == moved
 
@@ -113,6 +114,8 @@ class DatabaseCapture:
 
     def copy_to(self, path: Path) -> None:
         """Write the state to a new file, as a database that needs no other files. Blocks."""
+        with self._reporting():
+            self._source.finish_file_check()  # Meanwhile, `close` can still release the database.
         if (held := self._held.take()) is None:
             raise CaptureFailed("the capture was abandoned")
         with self._reporting(), held:

@@ -11,6 +11,7 @@ import sqlite3
 from pathlib import Path
 
 from oarlock.errors import DiskFailure
+from oarlock.sqlite.connection import disk_failure
 from oarlock.sqlite.kept_copy import KeptCopy, find_kept, keep
 from oarlock.sqlite.store import DIRECTORY, Store
 from oarlock.sqlite.working_copy import WorkingCopy
@@ -28,6 +29,7 @@ class SqliteKeeper:
     def __init__(self, store: Store, engine: str) -> None:
         self._store, self._engine = store, engine
         self.found: KeptCopy | None = None
+        self._unverified: WorkingCopy | None = None
         self._is_claimed = self.is_stopping = False
         self.changed_at = 0
 
@@ -58,16 +60,42 @@ class SqliteKeeper:
         if found is None:
             return None
         try:
-            if not found.is_unchanged():
-                raise OSError("it has changed")
-            copy = self._store.adopt(found.release())
-        except (OSError, DiskFailure) as error:
+            copy = self._open(found)
+        except (OSError, sqlite3.Error, DiskFailure) as error:
             _log.warning("%s is rebuilt from the snapshot: %s", found.directory, error.__cause__ or error)
             return None
         finally:
             found.delete()
         _log.info("continuing with the database that the last stop has kept")
         return copy
+
+    def _open(self, found: KeptCopy) -> WorkingCopy:
+        if not found.is_unchanged():
+            raise OSError("it has changed")
+        found.verify_front()
+        copy = self._store.adopt(found.release())
+        if found.marker.rest is not None:
+            try:
+                copy.begin_file_check(found.marker.rest)
+            except BaseException:
+                copy.close()
+                raise
+            self._unverified = copy
+        return copy
+
+    @property
+    def is_unverified(self) -> bool:
+        return self._unverified is not None
+
+    def verify(self) -> None:
+        copy, self._unverified = self._unverified, None
+        if copy is None:
+            return
+        try:
+            copy.finish_file_check()
+        except OSError as error:
+            if not copy.is_closed:  # Otherwise, a snapshot has replaced it.
+                raise disk_failure(copy.path, error) from error
 
     def discard(self) -> None:
         """Delete the found copy, because the state comes from elsewhere."""

@@ -10,19 +10,23 @@ from __future__ import annotations
 import os
 import shutil
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.host.durability import sync, sync_directory
 from oarlock.sqlite.connection import connect
+from oarlock.sqlite.file_check import Extent
 from oarlock.sqlite.working_copy import DATABASE, PREFIX, WorkingCopy
 
 MARKER = "KEPT"
 _MARKER_BYTES_MAX = 4096
 _HEADER_BYTES = 100
+_FRONT_BYTES = 256 << 20
+"""How much of the file a start verifies before it uses it. That takes a fraction of a second."""
 _BACKDATED_NANOSECONDS = 2 * 10**9
 """The file's time is set back, so that even a file system with coarse times shows any later write."""
 
@@ -39,6 +43,9 @@ class _Marker(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     engine: str
     """The SQLite that has computed the indexes, which need not be the one that has written the snapshot."""
     file: _FileState
+    front: Extent
+    rest: Extent | None
+    """What is verified in the background, so that a larger file does not make the start slower."""
 
 
 class KeptCopy(NamedTuple):
@@ -53,6 +60,11 @@ class KeptCopy(NamedTuple):
             is_alone = {*os.listdir(self.directory)} == {DATABASE, MARKER}
             return is_alone and _state_of(self.directory / DATABASE) == self.marker.file
         return False
+
+    def verify_front(self) -> None:
+        """Raise `OSError` if the beginning of the file is damaged. Blocks."""
+        with (self.directory / DATABASE).open("rb") as file:
+            self.marker.front.verify(partial(_read, file))
 
     def release(self) -> Path:
         """Remove the marker durably, and return the database, which may then change. Raises `OSError`."""
@@ -79,8 +91,14 @@ def keep(copy: WorkingCopy, snapshot: str, engine: str) -> None:
     """Close a working copy, and leave it to the next start. Blocks. Raises `OSError` or `sqlite3.Error`."""
     try:
         with copy.write_back:
-            copy.close(deletes=False)
+            try:
+                copy.finish_file_check()
+            finally:
+                copy.close(deletes=False)
             _make_plain(copy.path)
+            size, read = copy.path.stat().st_size, copy.write_back.read
+            front = Extent.of(read, 0, min(size, _FRONT_BYTES))
+            rest = Extent.of(read, front.end, size) if size > front.end else None
             copy.write_back.check()
         if copy.failure is not None or copy.is_in_doubt:  # A query may have ended meanwhile.
             raise OSError("it may be damaged")
@@ -88,7 +106,7 @@ def keep(copy: WorkingCopy, snapshot: str, engine: str) -> None:
             other.unlink()
         _backdate_and_sync(copy.path)
         with (copy.directory / MARKER).open("xb") as file:
-            file.write(msgspec.json.encode(_Marker(snapshot, engine, _state_of(copy.path))))
+            file.write(msgspec.json.encode(_Marker(snapshot, engine, _state_of(copy.path), front, rest)))
             file.flush()
             sync(file.fileno())
         sync_directory(copy.directory)
@@ -109,6 +127,11 @@ def _backdate_and_sync(path: Path) -> None:
     os.utime(path, ns=(modified, modified))
     with path.open("r+b") as file:
         sync(file.fileno())
+
+
+def _read(file: BinaryIO, offset: int, size: int) -> bytes:
+    file.seek(offset)
+    return file.read(size)
 
 
 def _state_of(path: Path) -> _FileState:

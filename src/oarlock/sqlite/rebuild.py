@@ -23,6 +23,7 @@ _SCRATCH = '"oarlock scratch"'
 
 def rebuild(source: WorkingCopy, target: Path) -> None:
     """Fill an empty file, while no command runs. Blocks. Raises `OSError` or `sqlite3.Error`."""
+    source.finish_file_check()
     with source.write_back, closing(connect(source.path)) as old:
         check_pages(source.path)  # The new file would hide any damage from the check before a snapshot.
         old.execute("pragma auto_vacuum = incremental")

@@ -29,6 +29,7 @@ from oarlock.machine.backends.base import Pin
 from oarlock.sqlite.connection import ROWID_TOO_HIGH, Connection, Cursor, code_of, disk_failure
 from oarlock.sqlite.deferred_keys import DeferredKeys
 from oarlock.sqlite.epilogues import RESET, Epilogues
+from oarlock.sqlite.file_check import Extent, FileCheck
 from oarlock.sqlite.migrations import rebuild_computed_indexes, run_upgrade
 from oarlock.sqlite.resources import Resources
 from oarlock.sqlite.rules import PRIVATE
@@ -87,6 +88,7 @@ class WorkingCopy:
         self._is_batch = self._may_share = self._is_reset = self._is_abandoned = False
         self._epilogues = Epilogues([])
         self._deferred_keys: DeferredKeys | None = None
+        self._file_check: FileCheck | None = None
         with ExitStack() as opened:
             self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), DATABASE)
             self.directory = self.path.parent
@@ -122,6 +124,10 @@ class WorkingCopy:
     @property
     def failure(self) -> DiskFailure | None:
         return self.writer.failure
+
+    @property
+    def is_closed(self) -> bool:
+        return not self._resources.are_held
 
     @property
     def is_in_doubt(self) -> bool:
@@ -165,10 +171,26 @@ class WorkingCopy:
         with self.writing, self._reading:
             self._resources.release()
 
+    def begin_file_check(self, extent: Extent) -> None:
+        """Keep a part of the file unchanged for `finish_file_check`. Raises `sqlite3.Error`."""
+        self._file_check = FileCheck(self.path, self.write_back, self.holds, extent)
+        self._opened_later.callback(self._file_check.close)
+
+    def finish_file_check(self) -> None:
+        """Raise `OSError`, and stop the member, if it has started with a damaged file. Blocks.
+
+        Whatever copies or keeps the database calls this first.
+        """
+        if self._file_check is not None:
+            self._fail_unless(self._file_check.finish)
+
     def check_write_back(self) -> None:
         """Raise `OSError`, and stop the member, if the disk has lost a write. Blocks."""
+        self._fail_unless(self.write_back.check)
+
+    def _fail_unless(self, check: Callable[[], None]) -> None:
         try:
-            self.write_back.check()
+            check()
         except OSError as error:
             self.writer.failure = self.failure or disk_failure(self.path, error)
             raise

@@ -25,6 +25,13 @@ class Keeper(Protocol):
     def claim(self, snapshot: str) -> bool:
         """Return whether that copy equals the named snapshot, which the caller then has to prepare next."""
 
+    @property
+    def is_unverified(self) -> bool:
+        """Whether the start has used a copy that was too large to read it all, so that `verify` is due."""
+
+    def verify(self) -> None:
+        """Read the rest of that copy. Blocks. Raises `DiskFailure` if it is damaged."""
+
     def doubt(self) -> None:
         """Note that other members have contradicted the rows."""
 
