@@ -26,7 +26,7 @@ from oarlock.sqlalchemy import engine
 from oarlock.sqlite.calls import run_call
 from tests.polling import PATIENCE, until
 from tests.settings import NIGHTLY
-from tests.sqlalchemy.bank import Account, Base, Teller, bank_with, follow
+from tests.sqlalchemy.bank import Account, Base, Teller, bank_with, follow, held
 from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Leader
 from tests.sqlite.test_leaders import by_role
@@ -215,6 +215,70 @@ def test_objects_that_a_test_has_loaded_stay_in_their_session() -> None:
     bank.run([DEBIT, CREDIT, COMMIT, DEBIT])
     bank.run([COMMIT])
     assert (ann.cents, bank.balances()) == (70, PAID)
+
+
+@pytest.mark.parametrize("expires", [True, False])
+@pytest.mark.parametrize("first", [[LOOK], [LOOK, COMMIT]])
+def test_an_object_that_a_command_has_kept_is_current_and_stores_its_edits(first: Any, expires: bool) -> None:
+    class Bank(bank_with(expire_on_commit=expires), version=2):
+        @oarlock.command
+        def tip(self, steps: list[Any]) -> None:
+            held[0].cents += 1
+            self.run(steps)
+
+    (teller := Teller(Bank)).run(*first)
+    teller.run(DEBIT, COMMIT)
+    teller.abandon(DEBIT, COMMIT)
+    for steps in ([COMMIT], [RAISE], [], [COMMIT, RAISE], [COMMIT]):
+        with suppress(CommandFailed):
+            teller.submit(Bank.tip, steps)
+    assert teller.balances() == {"ann": 72, "bob": 100}
+
+
+def test_an_object_from_a_session_of_queries_stays_readable_and_loses_no_edit_in_silence() -> None:
+    class Bank(bank_with(), version=2):
+        @oarlock.command
+        def empty(self) -> None:
+            held[0].cents = 0
+            self.run([COMMIT])
+
+    teller = Teller(Bank)
+    Bank.SESSION.remove()
+    teller.read(LOOK)
+    assert vars(held[0])["cents"] == 100
+    for _ in range(2):
+        with pytest.raises(CommandFailed, match="load it again"):
+            teller.submit(Bank.empty)
+        assert (teller.run(COMMIT), teller.balances()) == ([], UNCHANGED)
+
+
+def test_an_object_from_a_dropped_session_stays_readable() -> None:
+    class Bank(bank_with(), version=2):
+        @oarlock.command
+        def look(self) -> None:
+            follow([LOOK], Session(engine(self)), list)
+
+    Teller(Bank).submit(Bank.look)
+    assert held[0].cents == 100
+
+
+@pytest.mark.parametrize(
+    "write", [sa.text("delete from accounts"), sa.delete(Account).returning(Account.name)]
+)
+def test_a_write_through_another_engine_in_autocommit_mode_gets_a_warning(write: Any, caplog: Any) -> None:
+    Base.metadata.create_all(other := sa.create_engine("sqlite://", isolation_level="AUTOCOMMIT"))
+
+    class Bank(bank_with(), version=2):
+        @oarlock.command
+        def stray(self, writes: bool) -> None:
+            connection.execute(write if writes else sa.select(Account)).close()
+
+    with other.connect() as connection:
+        connection.execute(sa.insert(Account).values(name="eve", cents=1))
+        for writes in (False, True):
+            Bank().stray(writes)
+            assert ("Bank.stray has committed through another engine" in caplog.text) == writes
+    other.dispose()
 
 
 def test_two_calls_that_use_one_session_at_once_are_refused() -> None:

@@ -108,6 +108,29 @@ def test_a_row_in_the_place_of_a_model_loses_no_related_rows_in_silence(club: Le
             results.copy(boat)
 
 
+def test_related_rows_that_a_table_dumps_itself_are_not_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    class BoatWithCrew(SQLModel):
+        crew: list[Person] = Field(default=[])
+
+    def model_dump(boat: Boat, **options: Any) -> dict[str, Any]:
+        return {"crew": [each.model_dump(**options) for each in boat.crew]}
+
+    monkeypatch.setattr(Boat, "model_dump", model_dump)
+    assert Results(BoatWithCrew, "boat").copy(Boat(id=1, crew=[Rower(born=BORN)])).crew == [Person(born=BORN)]
+
+
+def test_the_result_of_a_direct_call_does_not_expire_with_a_global_session() -> None:
+    class Yard(Club, version=2):
+        @oarlock.command
+        def build(self) -> list[Boat]:
+            session.add(Boat())
+            session.commit()
+            return list(session.exec(select(Boat)))
+
+    with Session(engine(yard := Yard())) as session:
+        assert [each.model_dump() for each in yard.build()] == [{"id": 1}]
+
+
 def test_an_expired_result_undoes_its_command(club: Leader) -> None:
     with pytest.raises(UsageError, match=r"session\.refresh.*was undone"):
         club.submit(Club.join, Rower(born=BORN), Boat(), False)

@@ -76,6 +76,11 @@ class Connection:
             raise ValueError(f"autocommit cannot be {mode!r}: use True or False")
         self._autocommit = mode
 
+    @property
+    def can_write(self) -> bool:
+        """Whether the calling thread runs a command or an upgrade."""
+        return self._savepoints() is not None
+
     def cursor(self) -> Cursor:
         self.check_open()
         return Cursor(self)

@@ -37,7 +37,7 @@ def engine(machine: SqliteMachine) -> Engine:
                 session.commit()
                 return post.id
 
-    A session that is still open when the call ends is closed, so a global `scoped_session` works, too.
+    A session's pending changes and cached rows end with the call, so a global `scoped_session` works, too.
 
     Raises:
         UsageError: The argument is no `SqliteMachine`.

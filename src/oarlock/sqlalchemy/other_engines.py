@@ -21,6 +21,18 @@ _log = logging.getLogger("oarlock.library")
 
 def watch_other_engines() -> None:
     event.listen(Engine, "commit", _on_commit)
+    event.listen(Engine, "after_cursor_execute", _on_statement)
+
+
+def _on_statement(connection: Connection, cursor: Any, sql: str, values: Any, context: Any, _: bool) -> None:
+    """Notice a write in autocommit mode, which needs no commit."""
+    if connection.dialect.driver == DRIVER or running_call() is None:
+        return
+    # No public method reports the mode without a statement.
+    if context is not None and connection._is_autocommit_isolation():
+        has_changed_rows = cursor.description is None and cursor.rowcount > 0
+        if context.is_crud or has_changed_rows:
+            _on_commit(connection)
 
 
 def _on_commit(connection: Connection) -> None:

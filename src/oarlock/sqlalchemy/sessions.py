@@ -4,6 +4,9 @@ A global session outlives its method. Otherwise, the next command would commit t
 compute with the rows of a batch that was never logged. A session can be changed without any statement, so the
 listeners are on the class `Session`. They leave the sessions of other databases alone.
 
+The program may keep objects for later calls. In a session that commands use, those expire but stay attached,
+so that their edits are stored. A session of queries is closed, so that any thread can read its objects.
+
 There is no listener for `do_orm_execute`, whose mere presence changes how every session runs its queries.
 """
 
@@ -13,12 +16,13 @@ import logging
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, cast
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 from sqlalchemy import Connection, Engine, event, inspect
-from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 
 from oarlock.errors import UsageError
+from oarlock.machine.encoding.table_models import tables_in
 from oarlock.sqlalchemy.dbapi import DRIVER
 from oarlock.sqlalchemy.edits import Edits
 from oarlock.sqlite.calls import Call, running_call
@@ -44,9 +48,10 @@ class _Use:
 
     call: Call
     is_borrowed: bool
-    """Whether it already had objects, which code outside any call has loaded and may still need."""
+    """Whether it already had objects, which other code has loaded and may still need."""
     is_ours: bool = False
     is_contested: bool = False
+    has_ended: bool = False
     writes: int = 0
     commits: int = 0
     edits: Edits = field(default_factory=Edits)
@@ -76,6 +81,9 @@ class _Binding(NamedTuple):
 
 _uses: WeakKeyDictionary[Session, _Use] = WeakKeyDictionary()
 _last_served: WeakKeyDictionary[Session, _Binding] = WeakKeyDictionary()
+_used_by_commands: WeakSet[Session] = WeakSet()
+_detached: WeakKeyDictionary[Session, WeakSet[InstanceState[Any]]] = WeakKeyDictionary()
+"""The objects that were still alive when their session was closed at the end of a call."""
 
 
 @dataclass
@@ -106,19 +114,33 @@ class Sessions:
             elif before != _Mark(use.writes, use.commits, pending, is_spoiled=False):
                 use.spoiled = session.get_nested_transaction() or session.get_transaction() or session.begin()
 
+    def hand_over(self, result: object) -> None:
+        for session, _ in self._ours():
+            for row in tables_in(result):  # Pydantic would dump an expired row as an empty one.
+                if row in session and not inspect(row).expired:
+                    session.expunge(row)
+
     def end(self) -> None:
+        self._end_transactions()
+        # That has freed the sessions which the program has dropped. Their objects could not be loaded again.
         for session, use in list(self.uses.items()):
             if _uses.get(session) is not use:
                 continue
-            try:
-                if _is_ours(session, use):
-                    _close(session, use)
-            except Exception:  # The session stays with this call, so its next user is refused.
-                _log.exception("cannot close a session of SQLAlchemy after its method")
-                continue
+            if _is_ours(session, use):
+                if not use.has_ended:
+                    continue  # The session stays with this call, so its next user is refused.
+                session.expire_all()
             if self.binding and session.bind is self.binding.engine:
                 _last_served[session] = self.binding
             del _uses[session]
+
+    def _end_transactions(self) -> None:
+        for session, use in self._ours():
+            try:
+                _end_transaction(session, use)
+                use.has_ended = True
+            except Exception:
+                _log.exception("cannot close a session of SQLAlchemy after its method")
 
 
 def _sessions_of(call: Call) -> Sessions:
@@ -133,19 +155,34 @@ def note_engine(label: str, engine: Engine) -> None:
         _sessions_of(call).binding = _Binding(label, engine)
 
 
-def _close(session: Session, use: _Use) -> None:
-    try:
-        _reset(session, use)
-    except Exception:  # SQLAlchemy can turn an interruption into an error of its own.
-        _reset(session, use)
+def _end_transaction(session: Session, use: _Use) -> None:
+    with suppress(Exception):  # SQLAlchemy can turn an interruption into an error of its own.
+        if not (use.is_borrowed or session in _used_by_commands):
+            _close(session)
+        elif use.writes or use.edits.summary(session) or session.in_nested_transaction():
+            session.rollback()
+        elif (transaction := session.get_transaction()) is not None:
+            transaction.close()  # Unlike a rollback, this expires nothing.
+    if session.in_transaction() or use.edits.summary(session):
+        _close(session)
 
 
-def _reset(session: Session, use: _Use) -> None:
-    if use.is_borrowed:
-        session.rollback()
-        session.expire_all()
-    else:  # SQLAlchemy 2.0.22 has added `reset`, and an option that makes `close` final.
-        getattr(session, "reset", session.close)()
+def _close(session: Session) -> None:
+    if states := [each for each in session.identity_map.all_states() if not each.modified]:
+        _detached.setdefault(session, WeakSet()).update(states)
+    # SQLAlchemy 2.0.22 has added `reset`, and an option that makes `close` final.
+    getattr(session, "reset", session.close)()
+
+
+def _check_detached(session: Session) -> None:
+    """Refuse a commit that would omit an edit, because Oarlock has detached the object."""
+    for state in list(_detached.get(session, ())):
+        if state.detached and state.modified:
+            state._expire(state.dict, set())  # Drop the edit, which would otherwise fail every later command.
+            raise UsageError(
+                f"an edit of a {state.class_.__name__} cannot be stored, because an earlier call has loaded "
+                "that object: load it again in the command that edits it"
+            )
 
 
 def _mark(session: Session, use: _Use) -> _Mark:
@@ -225,6 +262,7 @@ def _on_commit(session: Session) -> None:
             raise UsageError(_SHARED)
         if use.is_spoiled:
             raise UsageError(_MIXED)
+        _check_detached(session)
 
 
 def _on_committed(session: Session) -> None:
@@ -238,6 +276,8 @@ def note_statement(conn: Connection, statement: str, **_: Any) -> None:
     if session is not None and (use := _use_of(session)) is not None:
         use.is_ours = True
         use.writes += examine(statement).may_write
+        if conn.connection.can_write:
+            _used_by_commands.add(session)
 
 
 def watch_sessions() -> None:

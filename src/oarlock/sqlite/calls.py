@@ -22,6 +22,9 @@ class Memory(Protocol):
     def undo(self, mark: object | None) -> None:
         """Forget what a failed nested command has done since a mark, or since the call began."""
 
+    def hand_over(self, result: object) -> None:
+        """Keep a result usable after the end. That of a direct call is not encoded."""
+
     def end(self) -> None:
         """Forget everything, without running SQL. After an interruption, this is called again."""
 
@@ -71,7 +74,10 @@ def run_call(method: Callable[[], T]) -> T:
     call = Call(thread.call)
     try:
         thread.call = call
-        return method()
+        result = method()
+        if call.memory is not None:
+            call.memory.hand_over(result)
+        return result
     finally:
         thread.call, call.is_over = call.outer, True  # No function is called, so nothing interrupts this.
         if thread.unfinished:

@@ -34,7 +34,7 @@ def without_state(attributes: dict[str, Any]) -> dict[str, Any]:
 
 def check_loaded(model: Any) -> None:
     """Raise `ValueError` if a row in a model lacks fields, which its copy would fill with defaults."""
-    for table in _tables_in(model):
+    for table in tables_in(model):
         if missing := type(table).model_fields.keys() - vars(table).keys():
             from sqlalchemy import inspect
 
@@ -47,7 +47,7 @@ def check_loaded(model: Any) -> None:
 
 def with_typed_fields(model: Any) -> Any:
     """Give the fields of the tables in a decoded model their annotated types. Raises `ValueError`."""
-    for table in _tables_in(model):
+    for table in tables_in(model):
         values = vars(table)
         for name, adapter in _adapters(table.__class__).items():
             if values.get(name) is not None:  # The database may fill in a field that cannot be None.
@@ -68,16 +68,17 @@ def _adapters(cls: Any) -> dict[str, Any]:
     return adapters
 
 
-def _tables_in(value: Any) -> Iterator[Any]:
+def tables_in(value: Any) -> Iterator[Any]:
+    """Find the rows in a model, a list, a tuple or a dictionary."""
     cls: Any = type(value)
     if _may_have_tables(cls):
         if is_table(cls):
             yield value
         else:
-            yield from _tables_in(vars(value))
+            yield from tables_in(vars(value))
     elif issubclass(cls, (list, tuple, dict)):
         for each in value.values() if isinstance(value, dict) else value:
-            yield from _tables_in(each)
+            yield from tables_in(each)
 
 
 @lru_cache(_CACHED)

@@ -238,7 +238,7 @@ class Conversions:
             yield change._replace(advice=f"annotate it as {type(given).__name__}")
             return
         self.built |= not is_dict
-        yield from self._related_rows(tree, given, place)
+        yield from self._related_rows(tree, given, received, place)
         if not isinstance(given, dict | tuple | list):
             self.noted.append(change)
         arrived = tree.record.read(received)
@@ -250,10 +250,11 @@ class Conversions:
             elif not tree.is_model and (inner.has_untyped or not tree.record.has_code):
                 yield from self.unlisted(inner, value, arrived[key], below)
 
-    def _related_rows(self, tree: Tree, given: Any, place: Place) -> Iterator[Change]:
+    def _related_rows(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         """Find the fields that get their defaults, because a SQLModel has them as relationships."""
+        filled = getattr(received, "model_fields_set", ())  # A serializer or a validator can do that.
         for name, _ in tree.fields.values():
-            if is_relationship(type(given), name):
+            if is_relationship(type(given), name) and name not in filled:
                 advice = f"build it with `{tree.cls.__name__}.model_validate(row)` while the session is open"
                 change = Change(place.below(f".{name}").path, "the related rows would be lost", advice)
                 if name not in vars(given):  # There may be none, as for a new row.
