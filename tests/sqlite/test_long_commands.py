@@ -128,8 +128,11 @@ async def test_a_command_that_cannot_be_interrupted_stops_only_one_member(cluste
 
 
 @pytest.mark.usefixtures("gives_up_soon")
-async def test_a_deposed_leader_does_not_wait_for_its_command_for_ever(cluster: Cluster) -> None:
-    leader, *_ = await by_role(await cluster.start_three(Shop, limits=LIMITS, election_timeout=1.0))
+@pytest.mark.parametrize("limits", [LIMITS, oarlock.RuntimeLimits()])
+async def test_a_deposed_leader_interrupts_its_command_whatever_the_limit(
+    cluster: Cluster, limits: Any
+) -> None:
+    leader, *_ = await by_role(await cluster.start_three(Shop, limits=limits, election_timeout=1.0))
     with pytest.raises(oarlock.RequestTimeout):
         await leader.within(0.5).submit(Shop.hang, "python")
     await until(lambda: runs)

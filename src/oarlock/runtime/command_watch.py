@@ -51,6 +51,14 @@ class CommandWatch:
             _log.warning(text, self._executor.running, self._patience, self._thread.stack())
             self._patience *= 4
 
+    def interrupt_if_abandoned(self) -> None:
+        """Interrupt a long command whose outcome is discarded anyway, as on a deposed leader.
+
+        If that fails, the member still waits for the limit before it stops.
+        """
+        if self._executor.should_stop and self._executor.is_in_command and self.seconds >= GIVE_UP_SECONDS:
+            self._thread.interrupt()
+
     def is_overdue(self, delays_others: Callable[[], bool]) -> bool:
         """Whether a command has kept others waiting for the limit. An upgrade has none."""
         if not self._executor.is_in_command:

@@ -259,6 +259,7 @@ class Sequencer:
                 self._fail_command(watch)
             else:
                 watch.warn_if_due()
+                watch.interrupt_if_abandoned()
         return True
 
     def _delays_others(self) -> bool:
