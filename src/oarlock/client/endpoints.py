@@ -55,6 +55,8 @@ class Address:
         extra = parts.path not in ("", "/") or parts.query or parts.fragment
         if parts.scheme not in ("", "http", "https") or not host or extra:
             raise UsageError(expected)
+        if port is None and len(host) <= 5 and host.isdecimal() and int(host) > 0:  # 0 is the local host.
+            raise UsageError(f"{expected}, as in 127.0.0.1:{host}")
         self.host = host
         self.port = DEFAULT_PORT if port is None else port
         self.secure = parts.scheme == "https" or (secure and not parts.scheme)
