@@ -25,6 +25,7 @@ async def replica(monkeypatch):
     monkeypatch.setattr(pause_findings, "RECENT_SECONDS", 300.0)
     monkeypatch.setattr(pauses, "PERIOD_SECONDS", 0.5)
     monkeypatch.setattr(pauses, "_STARVED_SECONDS", 0.5)
+    monkeypatch.setattr(pause_findings, "slowest_query", lambda *_: None)  # Earlier tests may have run one.
     with closing(PortReservation()) as ports:
         peers = {"a": f"http://{HOST}:{ports.take()}"}
         async with oarlock.Replica(name="a", data_dir=None, initial_cluster=peers) as replica:
