@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
+import time
 from itertools import count, islice
 from pathlib import Path
 
 import msgspec
 import pytest
 
+import oarlock
+from oarlock.host import clock
 from oarlock.sim.engine.event_log import LEGEND, EventLine, EventLog
-from oarlock.sim.plan import Plan, draw
+from oarlock.sim.plan import Parameters, Plan, draw
 from oarlock.sim.simulation import Simulation
 from tests.settings import scaled, seed_or
 from tests.sim.test_seeds import WORKLOADS
@@ -51,13 +55,13 @@ def write_log(plan: Plan, write: object) -> str:
     return Simulation(plan, log=log).run().digest
 
 
-def in_a_process(seeds: list[int], directory: Path, hash_seed: str) -> str:
+def in_a_process(seeds: list[int], directory: Path, hash_seed: str, source: Path) -> str:
     """Write the logs of these seeds into the directory, in another process; returns the digests."""
     directory.mkdir()
     done = subprocess.run(
         [sys.executable, "-c", SCRIPT, str(directory), *map(str, seeds)],
         cwd=ROOT,
-        env={**os.environ, "PYTHONHASHSEED": hash_seed, "TMPDIR": str(directory)},
+        env={**os.environ, "PYTHONHASHSEED": hash_seed, "TMPDIR": str(directory), "PYTHONPATH": str(source)},
         capture_output=True,
         text=True,
         timeout=250,
@@ -78,8 +82,10 @@ def first_difference(one: Path, other: Path) -> str:
 def test_a_seed_gives_the_same_bytes_in_processes_with_different_hash_seeds(tmp_path: Path) -> None:
     seeds = list(SEEDS)
     assert {plan_of(seed).parameters.workload for seed in seeds} == set(WORKLOADS)
-    one = in_a_process(seeds, tmp_path / "one", "1")
-    other = in_a_process(seeds, tmp_path / "other", "4242")
+    # Both processes have to import the same code, even if the working copy changes meanwhile.
+    source = shutil.copytree(Path(oarlock.__file__).parent, tmp_path / "source" / "oarlock").parent
+    one = in_a_process(seeds, tmp_path / "one", "1", source)
+    other = in_a_process(seeds, tmp_path / "other", "4242", source)
     for seed in seeds:
         left, right = tmp_path / "one" / f"{seed}.log", tmp_path / "other" / f"{seed}.log"
         assert left.stat().st_size > 10_000, "there is something to compare"
@@ -106,3 +112,18 @@ def test_a_seed_gives_the_same_bytes_twice_in_one_process() -> None:
     assert {"start", "role", "recv", "reply"} <= kinds <= set(LEGEND), (
         "the legend explains every kind of line"
     )
+
+
+@pytest.mark.slow
+def test_a_suspend_of_the_real_machine_does_not_change_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    plan = Plan(seed=1, parameters=Parameters(workload="recipes", clients=1, safety_seconds=0.5))
+    usual, simulation, read = Simulation(plan).run(), Simulation(plan), time.clock_gettime
+
+    def read_with_suspends(which: int) -> float:
+        return read(which) + (1000 * simulation.world.now if which == clock._SUSPEND_CLOCK else 0)
+
+    before = clock.suspended()
+    monkeypatch.setattr(clock, "_suspended", before)  # This restores the value after the test.
+    monkeypatch.setattr(time, "clock_gettime", read_with_suspends)
+    assert simulation.run() == usual
+    assert clock.suspended() > before, "real clients still notice the suspend"

@@ -8,8 +8,10 @@ would stop expiring locks when it jumps back.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
+from threading import get_ident
 
 _CLOCK = getattr(time, "CLOCK_UPTIME_RAW", getattr(time, "CLOCK_MONOTONIC", None))
 """The clock behind `time.monotonic`: UPTIME_RAW on macOS, MONOTONIC on Linux, none on Windows."""
@@ -22,6 +24,17 @@ _SUSPEND_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC_
 """The clock that continues during a suspend: BOOTTIME on Linux, MONOTONIC_RAW on macOS."""
 _JITTER_SECONDS = 0.01
 _suspended = 0.0
+_ignoring_threads: list[int] = []
+
+
+@contextmanager
+def ignoring_suspends() -> Iterator[None]:
+    """Let `suspended` return 0 in this thread, which runs on virtual time."""
+    _ignoring_threads.append(thread := get_ident())
+    try:
+        yield
+    finally:
+        _ignoring_threads.remove(thread)
 
 
 def suspended() -> float:
@@ -30,6 +43,8 @@ def suspended() -> float:
     The result is constant between suspends. On Windows it is 0, because `monotonic` continues there.
     """
     global _suspended
+    if _ignoring_threads and get_ident() in _ignoring_threads:
+        return 0.0
     if _SUSPEND_CLOCK is not None:
         # In this order, a delay between the two readings can only make the difference smaller.
         seconds = time.clock_gettime(_SUSPEND_CLOCK) - monotonic()

@@ -26,6 +26,7 @@ from typing import Any, cast, get_args
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.host.clock import ignoring_suspends
 from oarlock.runtime.startup import Step
 from oarlock.sim.checks.checkers import Checkers
 from oarlock.sim.checks.fleet import count_changes
@@ -203,7 +204,7 @@ class Simulation:
                 raise UsageError(f"only the workload `{FLEET}` can have the fault {fault.kind}")
         self.world = World(self.plan.seed, self.log)
         environment = getattr(self._workload, "environment", lambda world, directory: nullcontext())
-        with ScratchDirectory() as directory, environment(self.world, Path(directory)):
+        with ignoring_suspends(), ScratchDirectory() as directory, environment(self.world, Path(directory)):
             return self._run(Path(directory))
 
     def _run(self, directory: Path) -> Report:
