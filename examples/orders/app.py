@@ -177,9 +177,11 @@ async def refused(request: Request, error: Refusal) -> JSONResponse:
 async def failed(request: Request, error: oarlock.CommandFailed) -> JSONResponse:
     if isinstance(error.__cause__, Refusal):
         return await refused(request, error.__cause__)
-    return JSONResponse({"detail": str(error)}, 422)  # The command was undone, and would fail again.
+    log.error("%s", error)
+    return JSONResponse({"detail": "the request has failed"}, 422)  # It was undone, and would fail again.
 
 
 @app.exception_handler(oarlock.RequestError)
 async def unavailable(request: Request, error: oarlock.RequestError) -> JSONResponse:
-    return JSONResponse({"detail": str(error)}, 503)  # Only the idempotency keys make a retry safe.
+    log.warning("%s", error)
+    return JSONResponse({"detail": "try again later"}, 503)  # Only the idempotency keys make a retry safe.
