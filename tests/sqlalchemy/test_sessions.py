@@ -252,14 +252,15 @@ def test_an_object_from_a_session_of_queries_stays_readable_and_loses_no_edit_in
         assert (teller.run(COMMIT), teller.balances()) == ([], UNCHANGED)
 
 
-def test_an_object_from_a_dropped_session_stays_readable() -> None:
+@pytest.mark.parametrize("first", [[], [CREDIT, COMMIT]])
+def test_an_object_from_a_dropped_session_stays_readable(first: Any) -> None:
     class Bank(bank_with(), version=2):
         @oarlock.command
         def look(self) -> None:
-            follow([LOOK], Session(engine(self)), list)
+            follow([*first, LOOK], Session(engine(self)), list)
 
     Teller(Bank).submit(Bank.look)
-    assert held[0].cents == 100
+    assert held[-1].cents == 100
 
 
 @pytest.mark.parametrize(

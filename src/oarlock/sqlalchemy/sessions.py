@@ -53,6 +53,7 @@ class _Use:
     is_contested: bool = False
     has_ended: bool = False
     writes: int = 0
+    committed_writes: int = 0
     commits: int = 0
     edits: Edits = field(default_factory=Edits)
     spoiled: SessionTransaction | None = None
@@ -159,7 +160,9 @@ def _end_transaction(session: Session, use: _Use) -> None:
     with suppress(Exception):  # SQLAlchemy can turn an interruption into an error of its own.
         if not (use.is_borrowed or session in _used_by_commands):
             _close(session)
-        elif use.writes or use.edits.summary(session) or session.in_nested_transaction():
+        elif (
+            use.writes > use.committed_writes or use.edits.summary(session) or session.in_nested_transaction()
+        ):
             session.rollback()
         elif (transaction := session.get_transaction()) is not None:
             transaction.close()  # Unlike a rollback, this expires nothing.
@@ -268,6 +271,8 @@ def _on_commit(session: Session) -> None:
 def _on_committed(session: Session) -> None:
     if (use := _uses.get(session)) is not None:
         use.commits += 1
+        if not session.in_nested_transaction():
+            use.committed_writes = use.writes
 
 
 def note_statement(conn: Connection, statement: str, **_: Any) -> None:
