@@ -2,12 +2,17 @@
 
 A command can take any time, and heartbeats have to go on meanwhile. The event loop usually just waits for it,
 which costs less than a future, and keeps the two from competing for the GIL.
+
+The thread lasts as long as its member, because commands keep thread-local state. If a `scoped_session` ended
+during a pause, the objects that commands have kept could neither be read nor store their edits.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Generic, TypeVar, cast
 
 from oarlock.host.concurrency.threads import application_stack_of, raise_in_thread, start_thread, unpatched
@@ -16,7 +21,7 @@ from oarlock.host.contention import ThreadUsage, has_waited_for_gil
 T = TypeVar("T")
 
 _IDLE_SECONDS = 2.0
-"""The thread ends after this time without work, so a follower has none."""
+"""How often an idle thread checks if its event loop has ended without `close`, as in a simulated crash."""
 
 
 class Interrupted(BaseException):
@@ -24,7 +29,7 @@ class Interrupted(BaseException):
 
 
 class CommandThread(Generic[T]):
-    """Runs one function at a time. One other thread calls `start`, `wait` and `result`, in this order."""
+    """Runs one function at a time. An event loop calls `start`, `wait` and `result`, in this order."""
 
     def __init__(self) -> None:
         self._mutex, self._started, self._finished = (
@@ -41,8 +46,9 @@ class CommandThread(Generic[T]):
     def start(self, work: Callable[[], T]) -> None:
         with self._mutex:
             if not self._is_alive:
+                serve = partial(self._serve, asyncio.get_running_loop())
                 with suppress(RuntimeError):  # Python may start no thread while the process exits.
-                    start_thread(self._serve, "oarlock-commands")
+                    start_thread(serve, "oarlock-commands")
                     self._is_alive = True
             self._work = work
         if self._is_alive:
@@ -81,10 +87,12 @@ class CommandThread(Generic[T]):
         if self._started.locked():
             self._started.release()
 
-    def _serve(self) -> None:
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         self._ident = unpatched("_thread", "get_ident")()
         while True:
             is_started = self._started.acquire(timeout=_IDLE_SECONDS)
+            if not (is_started or loop.is_closed()):
+                continue
             with self._mutex:
                 if self._work is None:
                     self._is_alive = False
