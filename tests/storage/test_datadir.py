@@ -15,7 +15,7 @@ import pytest
 from oarlock.errors import DataDirError, DiskFull
 from oarlock.raft.types import Configuration, HardState, Snapshot
 from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, MemoryFiles
-from oarlock.storage.datadir import current_boot_id
+from oarlock.storage.datadir import current_boot_id, unusable
 from oarlock.testing.storage_suite import store
 
 
@@ -187,6 +187,12 @@ def test_an_empty_directory_is_not_a_data_directory(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
     open_dir(tmp_path).close(clean=True)
     open_dir(tmp_path, create=False).close(clean=True)
+
+
+def test_a_file_of_another_user_is_named_with_the_way_out() -> None:
+    line = str(unusable(Path("data"), PermissionError(errno.EACCES, "Permission denied", "data/LAST_USE")))
+    assert "Permission denied for data/LAST_USE" in line
+    assert "chown -R" in line
 
 
 def test_an_unwritable_path_is_refused(tmp_path: Path) -> None:

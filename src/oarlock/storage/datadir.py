@@ -529,7 +529,19 @@ def unusable(path: Path, error: OSError, problem: str = "cannot use this data di
     """
     if error.errno in FULL or isinstance(error, DirectoryReplaced):
         return disk_failure(error, path)
-    return DataDirError(f"{path}: {problem}: {error.strerror or error}")
+    return DataDirError(f"{path}: {problem}: {reason_of(error)}")
+
+
+def reason_of(error: OSError) -> str:
+    """Describe an error in a data directory, with the way out if access was denied."""
+    reason = str(error.strerror or error)
+    if not isinstance(error, PermissionError):
+        return reason
+    where = f" for {error.filename}" if error.filename else ""
+    return (
+        f"{reason}{where}. Run this as the member's user, who has to own the directory and all files in it. "
+        "After a start as another user, such as root, give them back with chown -R"
+    )
 
 
 def current_boot_id() -> str:

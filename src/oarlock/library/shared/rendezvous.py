@@ -26,6 +26,7 @@ from oarlock.host.forks import keep_from_children
 from oarlock.host.interpreter import find_interpreter
 from oarlock.host.unix import fcntl
 from oarlock.storage import RealFiles
+from oarlock.storage.datadir import reason_of
 
 _PATH_BYTES_MAX = 100
 """Longest path of a socket. Linux allows 107 bytes, and other systems a few less."""
@@ -59,7 +60,7 @@ async def connect(directory: Path, start: bytes) -> socket.socket:
                 await asyncio.sleep(_POLL_SECONDS)  # the process is starting or exiting
     except OSError as error:
         raise DataDirError(
-            f"{directory}: processes cannot share a member here: {error.strerror or error}"
+            f"{directory}: processes cannot share a member here: {reason_of(error)}"
         ) from error
     return connection
 
