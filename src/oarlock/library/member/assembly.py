@@ -342,8 +342,10 @@ class _Embedded(Application):
             )
         bootstrap = origin.bootstrap
         foreign = bootstrap is not None and runtime.cluster_id != bootstrap.cluster_id
-        # A new directory belongs to a replacement, whose cluster may have superseded the initial cluster.
-        if foreign and not self._is_new and not runtime.raft.log.last_index:
+        # A replacement's log is empty until its first data arrives, and its cluster may have superseded the
+        # initial cluster.
+        has_joined = self._is_new or runtime.was_founded
+        if foreign and not has_joined and not runtime.raft.log.last_index:
             raise DataDirError(
                 f"{data_dir}: belongs to cluster {runtime.cluster_id:x}, which has different initial "
                 "members or a different token, and its log is empty: give this member its own data "
