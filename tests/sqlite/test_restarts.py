@@ -16,7 +16,7 @@ import pytest
 
 import oarlock
 from oarlock.library.member import snapshot_timing
-from oarlock.sqlite import capture, statement_log
+from oarlock.sqlite import capture, kept_copy, statement_log
 from oarlock.sqlite.keeper import SqliteKeeper
 from oarlock.sqlite.kept_copy import MARKER
 from oarlock.sqlite.store import Store
@@ -395,7 +395,25 @@ async def test_a_stop_that_is_cancelled_while_it_drains_still_ends_raft(
     await runtime._storage.close()
 
 
-async def test_an_older_reader_makes_the_last_snapshot_use_a_copy(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_stop_waits_for_a_capture_that_is_about_to_end(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def try_and_then_end_capture(path: Path) -> None:
+        with closing(late):
+            make_plain(path)
+
+    await stopped_bank(cluster)
+    replica, make_plain = await cluster.start(Bank), kept_copy._make_plain
+    late = capture.DatabaseCapture(replica._adapter.backend.store.copy)
+    monkeypatch.setattr(kept_copy, "_make_plain", try_and_then_end_capture)
+    await replica.close()
+    assert kept(tmp_path) is not None
+
+
+async def test_an_older_reader_makes_the_last_snapshot_use_a_copy(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(kept_copy, "_RETRIES", 1)
     replica = await cluster.start(Bank)
     await replica.submit(Bank.transfer, "ann", "bob", 0, "", 0)
     with closing(sqlite3.connect(replica._adapter.backend.store.copy.path, isolation_level=None)) as reader:

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import os
 import shutil
+import sqlite3
+import time
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -18,7 +20,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.host.durability import sync, sync_directory
-from oarlock.sqlite.connection import connect
+from oarlock.sqlite.connection import code_of, connect
 from oarlock.sqlite.file_check import Extent
 from oarlock.sqlite.working_copy import DATABASE, PREFIX, WorkingCopy
 
@@ -29,6 +31,8 @@ _FRONT_BYTES = 256 << 20
 """How much of the file a start verifies before it uses it. That takes a fraction of a second."""
 _BACKDATED_NANOSECONDS = 2 * 10**9
 """The file's time is set back, so that even a file system with coarse times shows any later write."""
+_RETRIES, _RETRY_SECONDS = 100, 0.02
+"""A stop has cancelled all captures and slow queries, but their threads need a moment to notice that."""
 
 
 class _FileState(msgspec.Struct, frozen=True):
@@ -95,7 +99,7 @@ def keep(copy: WorkingCopy, snapshot: str, engine: str) -> None:
                 copy.finish_file_check()
             finally:
                 copy.close(deletes=False)
-            _make_plain(copy.path)
+            _make_plain_once_unused(copy.path)
             size, read = copy.path.stat().st_size, copy.write_back.read
             front = Extent.of(read, 0, min(size, _FRONT_BYTES))
             rest = Extent.of(read, front.end, size) if size > front.end else None
@@ -113,6 +117,18 @@ def keep(copy: WorkingCopy, snapshot: str, engine: str) -> None:
     except BaseException:
         shutil.rmtree(copy.directory, ignore_errors=True)
         raise
+
+
+def _make_plain_once_unused(path: Path) -> None:
+    """Wait for the other connections to close. SQLite's busy timeout does not apply here."""
+    for _ in range(_RETRIES):
+        try:
+            return _make_plain(path)
+        except sqlite3.Error as error:
+            if code_of(error) != sqlite3.SQLITE_BUSY:
+                raise
+        time.sleep(_RETRY_SECONDS)
+    _make_plain(path)
 
 
 def _make_plain(path: Path) -> None:
