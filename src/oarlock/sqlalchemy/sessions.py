@@ -34,7 +34,8 @@ _SESSION = "oarlock.session"
 """The key under which a connection's `info` has a weak reference to its session."""
 _SHARED = (
     "another call is using this session, or could not close it: give each thread its own, with "
-    "`scoped_session`, or open one in each method"
+    "`scoped_session`, or open one in each method. An object that a command has kept still uses that "
+    "command's session, so cache plain values instead"
 )
 _MIXED = (
     "a nested command has failed after it changed a session that had uncommitted changes of its caller, and "
