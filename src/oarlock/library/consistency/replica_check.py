@@ -166,7 +166,7 @@ class ReplicaCheck:
         self._wanted = 0
         """The index at which the state is to be captured, or 0."""
         self._captured: asyncio.Queue[tuple[int, int, Checkable | _Capturing, StateSums]] = asyncio.Queue()
-        self._summing = False
+        self._summing = self._has_ended = False
         self._summed_change = self._publish_at = 0
         """The latest change in the state that is being summed, and the index for which it was requested."""
         self._sums: tuple[int, StateSums] | None = None
@@ -201,7 +201,7 @@ class ReplicaCheck:
     async def run(self) -> None:
         """Compare checksums with peers, and repair this member if it diverges. Runs until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._sum_states())
+            tasks.create_task(self._sum_states()).add_done_callback(lambda _: self._end_captures())
             tasks.create_task(self._keep_informed())
             while True:
                 with suppress(TimeoutError):
@@ -405,6 +405,8 @@ class ReplicaCheck:
         if self._sums is not None and self._sums[0] == changed_at:
             self._publish(index, self._sums[1])
             return
+        if self._has_ended:
+            return
         if (large := self._large_captures()) is not None and large.is_busy:
             return  # A second capture would need as much memory again.
         began, self._summed_at = self._cpu_time(), self._clock()
@@ -462,6 +464,14 @@ class ReplicaCheck:
                 self.restorable = changed_at
             if self._publish_at:
                 self._publish(self._publish_at, sums)
+
+    def _end_captures(self) -> None:
+        """Leave no capture that nothing will read. A stop cannot keep a database that is still open."""
+        self._has_ended = True
+        while not self._captured.empty():
+            _, _, begun, _ = self._captured.get_nowait()
+            if not isinstance(begun, asyncio.Task):
+                begun.close()
 
     def _sum(self, capture: Checkable) -> StateSums:
         """Return the checksums of a captured state, in a worker thread."""
