@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
+from uuid import UUID
 
 import msgspec
 from msgspec.structs import replace
@@ -109,6 +110,8 @@ class Gate:
             None if boundary in (Boundary.ITEM, Boundary.RESULT) else constraints_test(self.codec.tree)
         )
         self.atoms = frozenset() if self.validate else atoms_in(annotation)
+        if annotation is UUID and boundary is Boundary.ARGUMENT:
+            self.atoms = frozenset([UUID])  # It is a common key, and immutable, so it needs no round trip.
         self.is_needed = self._is_exempt is not None and not self._is_untyped_result
         """Whether a value can be refused, or need details. A result without an annotation cannot."""
 
