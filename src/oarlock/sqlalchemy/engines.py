@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 from weakref import WeakKeyDictionary
 
 from oarlock.errors import UsageError
@@ -11,8 +11,9 @@ from oarlock.sqlalchemy.dbapi import DRIVER, Connection
 from oarlock.sqlite.machine import Database, SqliteMachine, behind
 
 try:
-    from sqlalchemy import Engine, NullPool, create_engine, event
+    from sqlalchemy import Engine, NullPool, create_engine
     from sqlalchemy.dialects import registry
+    from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
     from oarlock.sqlalchemy.models import ModelCheck
@@ -60,10 +61,17 @@ def _create(machine: SqliteMachine) -> Engine:
     created = create_engine(
         "sqlite+oarlock://", creator=lambda: Connection(store), poolclass=NullPool, pool_reset_on_return=None
     )
-    check = ModelCheck(store, declared_by(type(machine)).version, warnings)
-    event.listen(created, "before_cursor_execute", check.before_statement, named=True)
-    event.listen(created, "before_cursor_execute", note_statement, named=True)
+    cast(Dialect, created.dialect).model_check = ModelCheck(
+        store, declared_by(type(machine)).version, warnings
+    )
     return created
+
+
+class _ExecutionContext(SQLiteExecutionContext):
+    def pre_exec(self) -> None:
+        """Observe each statement. A listener on the engine would make a short command a tenth slower."""
+        cast(Dialect, self.dialect).model_check.before_statement(self)
+        note_statement(self.root_connection, self.statement)
 
 
 class Dialect(SQLiteDialect_pysqlite):
@@ -71,6 +79,8 @@ class Dialect(SQLiteDialect_pysqlite):
 
     driver = DRIVER
     supports_statement_cache = True
+    execution_ctx_cls = _ExecutionContext
+    model_check: ModelCheck
 
     def connect(self, *arguments: Any, **options: Any) -> Any:
         raise UsageError("this URL names no database: use oarlock.sqlalchemy.engine(self)")

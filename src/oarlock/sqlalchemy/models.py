@@ -37,8 +37,8 @@ class ModelCheck:
         self._statements: WeakSet[Any] = WeakSet()
         self._tables: WeakSet[Table] = WeakSet()
 
-    def before_statement(self, context: Any, **_: Any) -> None:
-        compiled = context and context.compiled
+    def before_statement(self, context: Any) -> None:
+        compiled = context.compiled
         if compiled is None or compiled in self._statements:
             return
         if isinstance(compiled, DDLCompiler) or not self._is_upgraded():

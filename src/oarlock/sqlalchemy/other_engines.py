@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import inspect
 import logging
+import re
 from typing import Any
+from weakref import WeakSet
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, Dialect, event
 
 from oarlock.machine.declare import kind_of
 from oarlock.sqlalchemy.dbapi import DRIVER
@@ -18,25 +20,32 @@ from oarlock.sqlite.machine import SqliteMachine, behind
 
 _log = logging.getLogger("oarlock.library")
 
+_WRITE = re.compile(r"\s*(insert|update|delete|replace|merge)\b", re.IGNORECASE)
+_watched: WeakSet[Connection] = WeakSet()
+
 
 def watch_other_engines() -> None:
-    event.listen(Engine, "commit", _on_commit)
-    event.listen(Engine, "after_cursor_execute", _on_statement)
+    # A listener on `Engine` would slow down every connection of the process, because each would look up all
+    # kinds of events.
+    for name in ("do_execute", "do_executemany", "do_execute_no_params"):
+        event.listen(Dialect, name, _on_statement)
 
 
-def _on_statement(connection: Connection, cursor: Any, sql: str, values: Any, context: Any, _: bool) -> None:
-    """Notice a write in autocommit mode, which needs no commit."""
-    if connection.dialect.driver == DRIVER or running_call() is None:
+def _on_statement(cursor: Any, sql: str, *others: Any) -> None:
+    context = others[-1]
+    if context is None or context.dialect.driver == DRIVER or running_call() is None:
         return
-    # No public method reports the mode without a statement.
-    if context is not None and connection._is_autocommit_isolation():
-        has_changed_rows = cursor.description is None and cursor.rowcount > 0
-        if context.is_crud or has_changed_rows:
-            _on_commit(connection)
+    connection = context.root_connection
+    # A write in autocommit mode needs no commit. No public method reports that mode without a statement.
+    if connection._is_autocommit_isolation() and (context.is_crud or _WRITE.match(sql)):
+        _on_commit(connection)
+    elif connection not in _watched:
+        _watched.add(connection)
+        event.listen(connection, "commit", _on_commit)
 
 
 def _on_commit(connection: Connection) -> None:
-    if connection.dialect.driver != DRIVER and running_call() is not None:
+    if running_call() is not None:
         url = connection.engine.url
         place = url.set(query={}).render_as_string(hide_password=True)  # A query can have a password, too.
         if (found := _running_method()) is not None:

@@ -30,8 +30,6 @@ from oarlock.sqlite.statements import examine
 
 _log = logging.getLogger("oarlock.library")
 
-_SESSION = "oarlock.session"
-"""The key under which a connection's `info` has a weak reference to its session."""
 _SHARED = (
     "another call is using this session, or could not close it: give each thread its own, with "
     "`scoped_session`, or open one in each method. An object that a command has kept still uses that "
@@ -82,6 +80,7 @@ class _Binding(NamedTuple):
 
 
 _uses: WeakKeyDictionary[Session, _Use] = WeakKeyDictionary()
+_session_of: WeakKeyDictionary[Connection, ref[Session]] = WeakKeyDictionary()
 _last_served: WeakKeyDictionary[Session, _Binding] = WeakKeyDictionary()
 _used_by_commands: WeakSet[Session] = WeakSet()
 _detached: WeakKeyDictionary[Session, WeakSet[InstanceState[Any]]] = WeakKeyDictionary()
@@ -100,6 +99,8 @@ class Sessions:
     binding: _Binding | None = None
 
     def _ours(self) -> list[tuple[Session, _Use]]:
+        if not self.uses:  # Most sessions are gone with their method, and iterating over none is slow.
+            return []
         held = [(session, use) for session, use in self.uses.items() if _uses.get(session) is use]
         return [(session, use) for session, use in held if _is_ours(session, use)]
 
@@ -245,7 +246,7 @@ def _on_attach(session: Session, instance: object) -> None:
 
 def _on_connect(session: Session, _: SessionTransaction, connection: Connection) -> None:
     if _is_our_bind(connection):
-        connection.info[_SESSION] = ref(session)
+        _session_of[connection] = ref(session)
         if (use := _use_of(session)) is not None:
             use.is_ours = True
             _check_instance(session, connection.engine, _sessions_of(use.call).binding)
@@ -276,13 +277,14 @@ def _on_committed(session: Session) -> None:
             use.committed_writes = use.writes
 
 
-def note_statement(conn: Connection, statement: str, **_: Any) -> None:
-    """Listens on our engines, because a session's transaction may have begun before the call."""
-    session = conn.info[_SESSION]() if _SESSION in conn.info else None
+def note_statement(connection: Connection, statement: str) -> None:
+    """Our dialect reports each statement, because a session's transaction may have begun before the call."""
+    reference = _session_of.get(connection)
+    session = reference and reference()
     if session is not None and (use := _use_of(session)) is not None:
         use.is_ours = True
         use.writes += examine(statement).may_write
-        if conn.connection.can_write:
+        if session not in _used_by_commands and connection.connection.can_write:
             _used_by_commands.add(session)
 
 
