@@ -19,6 +19,7 @@ from oarlock.library.remote.failures import Failure, known_to
 from oarlock.library.remote.messages import Query, Submit, WriteSnapshot
 from oarlock.library.serving import connection, listener
 from oarlock.machine import encode_call, encode_close, encode_open
+from oarlock.runtime.runtime import Runtime
 from oarlock.tls.authority import Authority
 from oarlock.transport import parse_peer_url
 from tests.library.remote.office import Members, Office, Overdrawn
@@ -96,6 +97,26 @@ async def test_commands_run_once_while_the_client_fails_over_to_members_that_it_
         await hits.within(0.01).submit(Counter.add, "a")
     await members.start("a")
     assert await hits.query(Counter.get, "a") == 300
+
+
+@pytest.mark.slow
+@in_process
+async def test_a_member_that_is_applying_a_long_entry_does_not_blame_the_quorum(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def time_out(_: object, timeout: float) -> None:
+        raise oarlock.RequestTimeout(timeout, False)
+
+    async def has_heard() -> bool:
+        return "it has yet to apply earlier commands" in client._access._link.obstacle()
+
+    await members.start()
+    async with members.connect() as client:
+        await client.query(Office.total)
+        with monkeypatch.context() as patch:
+            patch.setattr(listener.RemoteService, "_reach_quorum", time_out)
+            patch.setattr(Runtime, "commit_index", property(lambda runtime: runtime.applied_index + 1))
+            await eventually(has_heard)
 
 
 class Before(oarlock.StateMachine):

@@ -331,8 +331,7 @@ class RemoteService(Service):
                     frontend.reads.check_readable()
                 problem = "its link to the leader is too slow" if frontend.runtime.forwards_slowly else ""
             except RequestTimeout as error:
-                why = MIGRATING if error._why == MIGRATING else runtime.explain_wait()
-                problem = why if why and runtime.leader_id else "it cannot reach a quorum"
+                problem = self._explain(error)
             except RequestError as error:
                 problem = str(error)
             history_id = logged_id(runtime.raft)
@@ -347,6 +346,14 @@ class RemoteService(Service):
             with suppress(TimeoutError, RequestError):  # without the ID, a client cannot recognize a restore
                 async with asyncio.timeout(_PROBE_SECONDS):
                     await frontend.runtime.until(lambda: bool(logged_id(frontend.runtime.raft)))
+
+    def _explain(self, timeout: RequestTimeout) -> str:
+        """Say why a read barrier has timed out. It needs a quorum, and then waits for committed entries."""
+        runtime = self.frontend.runtime
+        why = MIGRATING if timeout._why == MIGRATING else runtime.explain_wait()
+        if not why and runtime.applied_index < runtime.commit_index:
+            why = "it has yet to apply earlier commands"
+        return why if why and runtime.leader_id else "it cannot reach a quorum"
 
     async def _reach_quorum(self, timeout: float) -> None:
         """Run a read barrier, with a second chance while a full link may be losing its messages.
