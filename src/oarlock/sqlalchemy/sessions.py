@@ -280,7 +280,7 @@ def _on_committed(session: Session) -> None:
 def note_statement(connection: Connection, statement: str) -> None:
     """Our dialect reports each statement, because a session's transaction may have begun before the call."""
     reference = _session_of.get(connection)
-    session = reference and reference()
+    session = None if reference is None else reference()
     if session is not None and (use := _use_of(session)) is not None:
         use.is_ours = True
         use.writes += examine(statement).may_write
