@@ -356,6 +356,8 @@ async def test_a_start_does_not_wait_for_a_damaged_snapshot_but_replaces_it(
         may_check.set()
         await until(lambda: "wrong checksum" in caplog.text and runtime.raft.snapshots.intact)
         await close_without_snapshot(replica)
+    assert "wrong checksum; writing a new snapshot" in caplog.text
+    assert "restore a backup" not in caplog.text
     shutil.rmtree(tmp_path / "a/sqlite")
     await check_bank(await cluster.start(Bank))
 

@@ -33,6 +33,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from oarlock.errors import (
+    CorruptSnapshot,
     DiskFailure,
     DiskFull,
     InvariantViolated,
@@ -309,7 +310,7 @@ class SnapshotWriter:
                     storage.check, stored, lambda: self.newest is stored and not self._closed
                 )
             except StorageError as error:
-                self._replace_damaged(stored.snapshot.index, str(error))
+                self._replace_damaged(stored.snapshot.index, _describe_damage(error))
             except Exception as error:
                 self.host.fail(error)
 
@@ -325,7 +326,7 @@ class SnapshotWriter:
 
     def _on_damage(self, index: Index, error: StorageError) -> None:
         """Handle damage found while serving a snapshot. May be called in a worker thread."""
-        self._loop.call_soon_threadsafe(self._replace_damaged, index, str(error))
+        self._loop.call_soon_threadsafe(self._replace_damaged, index, _describe_damage(error))
 
     def _replace_damaged(self, index: Index, problem: str) -> None:
         snapshots = self.raft.snapshots
@@ -575,3 +576,10 @@ class SnapshotWriter:
             self._watching.cancel()
         if tasks := [*filter(None, (self._writing, self._pruning, self._watching, self._checking))]:
             await asyncio.wait(tasks)
+
+
+def _describe_damage(error: StorageError) -> str:
+    """Omit the advice for a member that cannot start. A running one may have the only intact state."""
+    if isinstance(error, CorruptSnapshot):
+        return f"{error.path}: the snapshot is damaged: {error.reason}"
+    return str(error)
