@@ -282,6 +282,21 @@ def test_a_write_through_another_engine_in_autocommit_mode_gets_a_warning(write:
     other.dispose()
 
 
+def test_a_commit_through_another_engine_gets_no_warning_if_it_has_only_read(caplog: Any) -> None:
+    Base.metadata.create_all(other := sa.create_engine("sqlite://"))
+
+    class Bank(bank_with(), version=2):
+        @oarlock.command
+        def stray(self, writes: bool) -> None:
+            with other.begin() as connection:
+                connection.execute(sa.delete(Account) if writes else sa.select(Account)).close()
+
+    for writes in (False, True):
+        Bank().stray(writes)
+        assert ("Bank.stray has committed through another engine" in caplog.text) == writes
+    other.dispose()
+
+
 def test_two_calls_that_use_one_session_at_once_are_refused() -> None:
     has_debited, may_commit = threading.Event(), threading.Event()
 

@@ -20,6 +20,7 @@ from oarlock.sqlite.machine import SqliteMachine, behind
 
 _log = logging.getLogger("oarlock.library")
 
+_READ = re.compile(r"\s*select\b", re.IGNORECASE)
 _WRITE = re.compile(r"\s*(insert|update|delete|replace|merge)\b", re.IGNORECASE)
 _watched: WeakSet[Connection] = WeakSet()
 
@@ -39,7 +40,7 @@ def _on_statement(cursor: Any, sql: str, *others: Any) -> None:
     # A write in autocommit mode needs no commit. No public method reports that mode without a statement.
     if connection._is_autocommit_isolation() and (context.is_crud or _WRITE.match(sql)):
         _on_commit(connection)
-    elif connection not in _watched:
+    elif connection not in _watched and not _READ.match(sql):
         _watched.add(connection)
         event.listen(connection, "commit", _on_commit)
 
