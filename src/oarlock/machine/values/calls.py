@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.direct_calls import Transactional
+from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.details import Details, with_details
 from oarlock.machine.encoding.graph import Comparison
 from oarlock.machine.encoding.pydantic_models import encode_value
@@ -135,7 +136,9 @@ class MethodSignature:
         """The rest of a `Call` with plain arguments. Its shape asks for the details of the result."""
         self._counts = tuple(range(len(needed), len(parameters) + 1))
         """The argument counts that the method accepts."""
-        self._exact = [gate.atoms for gate in self._gates]
+        # Beside a parameter that takes records, a call with a UUID keeps the description of its types.
+        is_described = self._has_code or not self._is_nameless
+        self._exact = [gate.atoms & ATOMS if is_described else gate.atoms for gate in self._gates]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
         self._exact_counts = self._plain_counts()
         self._model_calls: ModelCalls | None = None
