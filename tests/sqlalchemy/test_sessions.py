@@ -264,7 +264,7 @@ def test_an_object_from_a_dropped_session_stays_readable(first: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    "write", [sa.text("delete from accounts"), sa.delete(Account).returning(Account.name)]
+    "write", [sa.text("/* nightly */ delete from accounts"), sa.delete(Account).returning(Account.name)]
 )
 def test_a_write_through_another_engine_in_autocommit_mode_gets_a_warning(write: Any, caplog: Any) -> None:
     Base.metadata.create_all(other := sa.create_engine("sqlite://", isolation_level="AUTOCOMMIT"))

@@ -21,7 +21,7 @@ from oarlock.sqlite.machine import SqliteMachine, behind
 _log = logging.getLogger("oarlock.library")
 
 _READ = re.compile(r"\s*select\b", re.IGNORECASE)
-_WRITE = re.compile(r"\s*(insert|update|delete|replace|merge)\b", re.IGNORECASE)
+_WRITE = re.compile(r"\b(insert|update|delete|replace|merge)\b", re.IGNORECASE)
 _watched: WeakSet[Connection] = WeakSet()
 
 
@@ -36,11 +36,13 @@ def _on_statement(cursor: Any, sql: str, *others: Any) -> None:
     context = others[-1]
     if context is None or context.dialect.driver == DRIVER or running_call() is None:
         return
+    if _READ.match(sql):
+        return
     connection = context.root_connection
     # A write in autocommit mode needs no commit. No public method reports that mode without a statement.
-    if connection._is_autocommit_isolation() and (context.is_crud or _WRITE.match(sql)):
+    if connection._is_autocommit_isolation() and _WRITE.search(sql):
         _on_commit(connection)
-    elif connection not in _watched and not _READ.match(sql):
+    elif connection not in _watched:
         _watched.add(connection)
         event.listen(connection, "commit", _on_commit)
 
