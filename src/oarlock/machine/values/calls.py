@@ -136,13 +136,15 @@ class MethodSignature:
         """The rest of a `Call` with plain arguments. Its shape asks for the details of the result."""
         self._counts = tuple(range(len(needed), len(parameters) + 1))
         """The argument counts that the method accepts."""
-        # Beside a parameter that takes records, a call with a UUID keeps the description of its types.
-        is_described = self._has_code or not self._is_nameless
-        self._exact = [gate.atoms & ATOMS if is_described else gate.atoms for gate in self._gates]
+        self._exact = [self._exact_types(gate) for gate in self._gates]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
         self._exact_counts = self._plain_counts()
         self._model_calls: ModelCalls | None = None
         """Only a member creates it, in `usual_forms`."""
+
+    def _exact_types(self, gate: Gate) -> frozenset[object]:
+        # Beside a parameter that takes records, a call with a UUID keeps the description of its types.
+        return gate.atoms if self._is_nameless and not self._has_code else gate.atoms & ATOMS
 
     def _plain_counts(self) -> tuple[int, ...]:
         """Return the argument counts with which a call needs no description of the omitted parameters."""
