@@ -140,7 +140,8 @@ async def test_a_hanging_store_delays_nothing_and_is_reported(fleet, shelf, monk
     monkeypatch.setattr(store, "STALL_SECONDS", 1.0)
     await fleet.start("a", backups=shelf())
     await shelf.gets(await add(a := fleet["a"]))
-    await until(lambda: state_of(a).newest)
+    # A store that only hangs while it is pruned spoils no restore.
+    await until(lambda: state_of(a).newest and not state_of(a).writing)
     released = threading.Event()
     monkeypatch.setattr(backup_schedule, "FAILURE_SECONDS", 0.0)
     monkeypatch.setattr(places._Directory, "names", lambda self: released.wait())

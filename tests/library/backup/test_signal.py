@@ -59,7 +59,7 @@ async def test_a_failing_store_is_reported_while_the_cluster_is_idle(fleet, tmp_
     shelf = Shelf(tmp_path / "share/backups")
     await fleet.start("a", backups=shelf())
     await shelf.gets(await add(fleet["a"]))
-    await until(lambda: state_of(fleet["a"]).newest)
+    await until(lambda: state_of(fleet["a"]).newest and not state_of(fleet["a"]).writing)
     (tmp_path / "share").rename(tmp_path / "away")
     await is_reported(fleet["a"], "cannot list the backups", caplog)
     (tmp_path / "away").rename(tmp_path / "share")
