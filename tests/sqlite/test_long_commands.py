@@ -109,6 +109,21 @@ async def test_a_command_for_which_only_its_own_caller_waits_has_no_limit(cluste
     assert runs == ["nightly"]
 
 
+async def test_the_leader_renews_the_sessions_that_wait_for_a_long_command(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sequencer, "_KEEPALIVE_SECONDS", 0.1)
+    _, follower, _ = await by_role(await cluster.start_three(Shop, election_timeout=1.0))
+    async with await follower.session(timeout=3600) as first, await follower.session(timeout=3600) as second:
+        stored = [follower._adapter.sessions._sessions[each.id] for each in (first, second)]
+        opened_at = stored[1].used
+        calls = asyncio.gather(first.submit(Shop.hang, "nightly"), second.submit(Shop.order, "after"))
+        await until(lambda: all(each.used > opened_at for each in stored))
+        may_end.set()
+        await calls
+    assert await follower.query(Shop.notes) == ["nightly", "after"]
+
+
 @pytest.mark.usefixtures("gives_up_soon")
 async def test_a_command_that_cannot_be_interrupted_stops_only_one_member(cluster: Cluster) -> None:
     leader, follower, other = await by_role(

@@ -17,7 +17,13 @@ from functools import partial
 from itertools import islice, takewhile
 
 from oarlock.errors import Busy, OarlockError
-from oarlock.machine.execution.on_leader.executor import BATCH_SECONDS, Batch, Sender, may_overtake
+from oarlock.machine.execution.on_leader.executor import (
+    BATCH_SECONDS,
+    Batch,
+    Sender,
+    keepalives_for,
+    may_overtake,
+)
 from oarlock.raft import NodeId, Raft
 from oarlock.raft.leader_state import LeaderState
 from oarlock.runtime.abilities import Database
@@ -38,6 +44,8 @@ _FRAGMENTS_BYTES_MAX = 2 << 20
 _TURN_SECONDS = 0.01
 """A slow command and the event loop take turns of this length, because `sqlite3` gives up the GIL for every
 row, and would crawl beside a busy loop."""
+_KEEPALIVE_SECONDS = 10.0
+"""How often a slow batch renews the sessions that wait. That of a client or a worker lasts a minute."""
 _NO_TAG = bytes(TAG_BYTES)
 
 
@@ -249,7 +257,11 @@ class Sequencer:
 
     async def _wait_for_batch(self, watch: CommandWatch) -> bool:
         """Return True once the batch has ended, or False if it has to end, and cannot be interrupted."""
+        renewed_at = self._host.clock()
         while not await self._take_turns(watch.seconds):
+            if self._host.clock() >= renewed_at + _KEEPALIVE_SECONDS:
+                renewed_at = self._host.clock()
+                self._renew_sessions()
             if watch.is_ending:
                 if not watch.insist():
                     return False
@@ -261,6 +273,14 @@ class Sequencer:
                 watch.warn_if_due()
                 watch.interrupt_if_abandoned()
         return True
+
+    def _renew_sessions(self) -> None:
+        """Keep the sessions of the held calls alive. Their retries would do that, but are held, too."""
+        calls = (command[TAG_BYTES:] for command, _ in self._held)
+        keepalives = [_NO_TAG + each for each in keepalives_for(calls)]
+        self._renewals += [(each, self._raft.id) for each in keepalives]
+        self._held_bytes += _size_of(keepalives)
+        self._host.wake()
 
     def _delays_others(self) -> bool:
         if self.executor.should_stop:

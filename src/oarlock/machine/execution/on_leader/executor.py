@@ -13,7 +13,15 @@ import msgspec
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, UsageError, WrongVersion
 from oarlock.machine.backends.base import Draft, StatementLog
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, BUILT_IN, ENABLE, LOCKS
-from oarlock.machine.built_in.sessions import CLOSE, FAILED, KEEP_ALIVE, VALUE, Outcome, Sessions
+from oarlock.machine.built_in.sessions import (
+    CLOSE,
+    FAILED,
+    KEEP_ALIVE,
+    VALUE,
+    Outcome,
+    Sessions,
+    encode_keep_alive,
+)
 from oarlock.machine.built_in.tenure import BEGIN_TENURE, runs_application
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.context import isolated
@@ -304,6 +312,12 @@ def as_logged(adapter: MachineAdapter, command: bytes, time: int) -> Iterator[by
         batch = adapter.executor.execute([command], time)
         yield from batch.fragments
         yield from batch.commands
+
+
+def keepalives_for(commands: Iterable[bytes]) -> list[bytes]:
+    """Return one keepalive for each session of some commands."""
+    sessions = dict.fromkeys(_call_in(each).session for each in commands)
+    return [encode_keep_alive(each) for each in sessions if each]
 
 
 def may_overtake(command: bytes, *, is_stalled: bool = True) -> bool:
