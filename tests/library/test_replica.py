@@ -362,7 +362,7 @@ class TestWrongUse:
             ({"initial_cluster": ""}, "initial_cluster must not be empty"),
             ({"initial_cluster": "a"}, "initial_cluster: 'a': write name=http://host:port"),
             ({"initial_cluster": "a=http://h:1,a=http://h:2"}, "a name is listed twice"),
-            ({"initial_cluster": "a=http://h:1,b=http://h:1"}, "two members have the same URL"),
+            ({"initial_cluster": "a=http://h:1,b=http://h:1"}, "two members have the same URL: 'a' and 'b'"),
             ({"initial_cluster": ["a=http://h:1"]}, "initial_cluster: write {name: url, …} or 'name=http://"),
             ({"initial_cluster": {"a": ["http://h:1"]}}, "initial_cluster: 'a': write name=http://host:port"),
             ({"initial_cluster": {"a": "h:1"}}, "peer URL 'h:1': the scheme must be http"),

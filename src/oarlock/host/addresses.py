@@ -58,8 +58,7 @@ def parse_peer_url(url: str, what: str = "peer URL") -> Address:
     if not host or any(character.isspace() for character in host):
         raise UsageError(f"{what} {shown!r}: there is no host, as in http://host:port")
     if port is None:
-        example = f"http://{format_host(without_secrets(host))}:2380"
-        raise UsageError(f"{what} {shown!r}: there is no port, as in {example}")
+        raise UsageError(f"{what} {shown!r}: there is no port, as in http://host:port")
     if parts.path not in ("", "/") or parts.query or parts.fragment:
         raise UsageError(f"{what} {shown!r}: only a host and a port are allowed, as in http://host:port")
     return Address(host, port, parts.scheme == "https")

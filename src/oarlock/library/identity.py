@@ -201,8 +201,10 @@ def initial_members(initial_cluster: Mapping[str, str] | str, token: str) -> tup
             shown = without_secrets(str(name or url))
             raise UsageError(f"initial_cluster: {shown!r}: write name=http://host:port")
         parse_peer_url(url)
-    if len(set(addresses.values())) != len(addresses):
-        raise UsageError("initial_cluster: two members have the same URL")
+    owners: dict[str, str] = {}
+    for name, url in addresses.items():
+        if owners.setdefault(url, name) != name:
+            raise UsageError(f"initial_cluster: two members have the same URL: {owners[url]!r} and {name!r}")
     members = [Member(member_id(token, name), name, (url,)) for name, url in addresses.items()]
     return tuple(sorted(members, key=lambda member: member.id))
 
