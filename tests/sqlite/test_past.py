@@ -22,6 +22,8 @@ from oarlock.library.past import repeated_calls
 from oarlock.library.versions.features import Features
 from oarlock.machine.levels import Since
 from oarlock.server.processes import HOST, PortReservation
+from oarlock.storage import RealFiles
+from oarlock.storage.archive import archived_files
 from oarlock.sync import Replica
 from tests.polling import PATIENCE
 from tests.sqlite.cluster import Cluster, close_without_snapshot
@@ -58,6 +60,10 @@ class Diary(IndexedBank, version=2):
         self.db.execute("create table if not exists files (data, at default current_timestamp)")
         self.db.execute("insert into files (data) values (?)", (bytes(size),))
         return bytes(size)
+
+    @oarlock.command
+    def fill(self, size: int) -> None:
+        self.db.execute("create table filling as select randomblob(?) as data", (size,))
 
 
 class Refactored(Diary, version=2):
@@ -134,6 +140,31 @@ def test_earlier_states_and_backups_need_no_commands(data: Path, tmp_path: Path)
     for path, until, cents in sources:
         assert oarlock.replay(bank := IndexedBank(), path, until).version == 2
         assert bank.balances()["ann"] == cents
+
+
+async def test_restarts_do_not_displace_the_snapshot_from_before_a_mistake(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    async def start() -> Any:
+        # The budget has room for two of these databases.
+        return await cluster.start(Diary, snapshots=oarlock.SnapshotPolicy(archive_bytes=5 << 20))
+
+    replica = await start()
+    await replica.upgrade()
+    await replica.submit(Diary.fill, 2_000_000)
+    await replica.submit(Diary.pay, 1)
+    await replica.close()
+    indexes = []
+    for _ in range(4):
+        replica = await start()
+        await replica.submit(Diary.pay, 10)
+        indexes.append(replica.status().applied_index)
+        await replica.close()
+    archived = [each.last_index for each in archived_files(RealFiles(), tmp_path / "a") if each.is_snapshot]
+    assert len(archived) == 1
+    assert archived[0] < indexes[0]
+    oarlock.replay(diary := Diary(), tmp_path / "a", indexes[0])
+    assert diary.balances()["ann"] == 989
 
 
 @pytest.mark.parametrize("machine", [None, "tests.sqlite.members:IndexedBank", f"{__name__}:OtherResult"])

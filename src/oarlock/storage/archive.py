@@ -126,6 +126,11 @@ class Archive:
         """Keep a snapshot once it is replaced, because the log or the code may not connect it to the past."""
         self._wanted = index
 
+    def do_without(self, index: Index) -> None:
+        """Undo `want_snapshot`, unless a later snapshot is wanted by now."""
+        if self._wanted == index:
+            self._wanted = None
+
     def retire(self, path: Path, last_index: Index) -> None:
         """Move a file into the archive, or else delete it. Raises OSError if it cannot be deleted."""
         with self._lock:

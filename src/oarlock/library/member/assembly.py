@@ -316,10 +316,19 @@ class _Embedded(Application):
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
         starvation = StarvationLog(runtime.status, is_shared=type_reference.in_member)
         parts.callback(runtime.spawn(watch_pauses(runtime, starvation.report)).cancel)
-        if self._machine.archive is not None:
-            parts.callback(runtime.spawn(_keep_trimmed(self._machine.archive)).cancel)
+        if (archive := self._machine.archive) is not None:
+            parts.callback(runtime.spawn(_keep_trimmed(archive)).cancel)
+            if self._is_snapshot_reproducible(runtime):
+                # One archived database for each restart would soon displace that from before a mistake.
+                archive.do_without(self._machine.adapter.replaced_at)
         if self._assembly.tie_breaker:
             parts.callback(runtime.spawn(pass_leadership_on(runtime)).cancel)
+
+    def _is_snapshot_reproducible(self, runtime: Runtime) -> bool:
+        """Whether any code can compute the loaded snapshot from an earlier one, as it can for statements."""
+        adapter, backend = self._machine.adapter, self._machine.adapter.backend
+        has_gap = runtime.raft.log.base_index >= adapter.replaced_at
+        return adapter.logs_statements and backend.snapshot_engine == backend.engine and not has_gap
 
     def _explain_removal(self, removed: asyncio.Future[str]) -> None:
         # Once a member's successor has been evicted, the cluster cannot tell these two causes apart.
