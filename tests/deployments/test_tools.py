@@ -32,7 +32,7 @@ def test_a_backup_begins_a_new_cluster(tmp_path: Path) -> None:
         old.submit("a", banks.NewCommand2.bonus, "ann")
         assert old.call("b", "snapshot") <= old.call("b", "backup", first)
         old.submit("a", Bank.deposit, "ann", 1)
-        cli("replica", "backup", old.directory / "c", second)
+        assert "later commands" not in cli("replica", "backup", old.directory / "c", second)
         with pytest.raises(Refusal, match="cannot write the backup"):
             old.call("a", "backup", tmp_path / "missing/backup")
         with pytest.raises(Refusal, match="into the data directory"):
@@ -54,7 +54,7 @@ def test_a_backup_begins_a_new_cluster(tmp_path: Path) -> None:
         assert new.submit("c", banks.NewCommand2.bonus, "ann") == 2000
         assert new.ask_all(Accounts.balances) == [{"ann": 2000}] * 3
         new.stop("c")
-        cli("replica", "backup", new.directory / "c", second)
+        assert "may have later commands" in cli("replica", "backup", new.directory / "c", second)
     damaged = bytearray(second.read_bytes())
     damaged[3] ^= 1
     for content in (damaged, damaged[:-1], b""):

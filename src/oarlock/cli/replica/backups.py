@@ -163,8 +163,15 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
     from oarlock.library.past.past import Past
     from oarlock.library.past.replay import newest_snapshot
 
+    def write_and_warn(snapshot: Snapshot, chunks: Iterable[bytes], build: str | None) -> None:
+        write(snapshot, chunks, build)
+        if len(snapshot.configuration.members) > 1:  # The others may have gone on without this one.
+            click.echo("Warning: this member is stopped, so other members may have later commands", err=True)
+
     build = None
+    deliver: Write = write_and_warn
     if is_running(data_dir):
+        deliver = write
         _request_snapshot(data_dir, timeout)
         with suppress(OarlockError):  # compat-peer: 0.7
             build = response_to(data_dir, "build", timeout)
@@ -172,11 +179,11 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
     elif not Past(data_dir).is_all_in_snapshot():
         from oarlock.cli.replica.past import MemberPast
 
-        if (index := MemberPast(data_dir, None).back_up_latest(write)) is None:
+        if (index := MemberPast(data_dir, None).back_up_latest(deliver)) is None:
             raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
         return index
     snapshot, chunks = read_backup(newest_snapshot(data_dir))
-    write(snapshot, chunks, build)
+    deliver(snapshot, chunks, build)
     return snapshot.index
 
 
