@@ -108,6 +108,31 @@ def test_a_row_in_the_place_of_a_model_loses_no_related_rows_in_silence(club: Le
             results.copy(boat)
 
 
+@pytest.mark.parametrize("is_dict", [True, False])
+def test_a_row_inside_another_value_loses_no_related_rows_in_silence(
+    club: Leader, caplog: Any, is_dict: bool
+) -> None:
+    class BoatWithCrew(SQLModel):
+        crew: list[Person] = Field(default=[])
+
+    class Fleet(SQLModel):
+        boats: dict[str, list[BoatWithCrew]]
+
+    class Envelope(SQLModel):
+        boats: Any
+
+    club.submit(Club.join, Rower(born=BORN), Boat())
+    results, wrap = Results(Fleet, "fleet"), dict if is_dict else Envelope
+    with Session(engine(club.machine)) as session:
+        boat = session.get(Boat, 1)
+        assert results.copy(wrap(boats={"a": [boat]})) == Fleet(boats={"a": [BoatWithCrew()]})
+        assert "in boats['a'][0].crew, the related rows would be lost" in caplog.text
+        built = {"a": [BoatWithCrew.model_validate(boat)]}
+        assert results.copy(wrap(boats=built)).boats["a"][0].crew == [Person(born=BORN)]
+        with pytest.raises(UsageError, match=r"crew.*BoatWithCrew\.model_validate"):
+            results.copy(wrap(boats={"a": [boat]}))
+
+
 def test_related_rows_that_a_table_dumps_itself_are_not_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     class BoatWithCrew(SQLModel):
         crew: list[Person] = Field(default=[])

@@ -245,10 +245,29 @@ class Conversions:
         for key, value in fields.items():
             below = place.below(f".{key}")
             inner = tree.fields[key][1] if key in tree.fields else _ANY
-            if key not in arrived and not tree.is_model:
+            if tree.is_model:
+                yield from self._rows_inside(value, arrived.get(key), below)
+            elif key not in arrived:
                 self.noted.append(Change(below.path, "the value would be lost", f"{name} has no such field"))
-            elif not tree.is_model and (inner.has_untyped or not tree.record.has_code):
+            elif inner.has_untyped or not tree.record.has_code:
                 yield from self.unlisted(inner, value, arrived[key], below)
+
+    def _rows_inside(self, given: Any, received: Any, place: Place) -> Iterator[Change]:
+        """Find the related rows that a field of a built model loses. The model may convert all else."""
+        if type(received) in ATOMS:
+            return
+        if is_model(type(received)) and type(given) is not type(received):
+            if (tree := tree_of(type(received))).kind is Kind.RECORD:
+                yield from self._related_rows(tree, given, received, place)
+                arrived = tree.record.read(received)
+                for key, value in (_fields_of(tree, given) or {}).items():
+                    yield from self._rows_inside(value, arrived.get(key), place.below(f".{key}"))
+        elif isinstance(given, dict) and isinstance(received, dict):
+            for key, value in given.items():
+                yield from self._rows_inside(value, received.get(key), place.below(f"[{key!r:.40}]"))
+        elif isinstance(given, list | tuple) and isinstance(received, list | tuple):
+            for number, (value, copy) in enumerate(zip(given, received, strict=False)):
+                yield from self._rows_inside(value, copy, place.below(f"[{number}]"))
 
     def _related_rows(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         """Find the fields that get their defaults, because a SQLModel has them as relationships."""
