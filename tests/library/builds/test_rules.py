@@ -112,6 +112,21 @@ def test_one_member_rehearses_and_a_healthy_one_goes_first() -> None:
     assert [each for each in reports if rules.needs_rehearsal(THREE, reports[each], reports, None)] == [2]
 
 
+@pytest.mark.parametrize(
+    ("was_ready", "has_loaded", "keeps_turn"),
+    [(True, True, True), (True, False, False), (False, True, False)],
+)
+def test_a_healthy_member_keeps_its_turn_while_it_catches_up_after_the_snapshot(
+    was_ready: bool, has_loaded: bool, keeps_turn: bool
+) -> None:
+    paused = TENURE.continued(is_paused=True)
+    own = replace(NEW, condition=Condition.CURRENT, tenure=paused, code_version=3, is_unmigrated=True)
+    tenure = paused if has_loaded else TENURE
+    first = replace(own, condition=Condition.BEHIND, tenure=tenure, was_ready=was_ready)
+    reports = {1: first, 2: own, 3: replace(OLD, tenure=paused)}
+    assert rules.needs_rehearsal(THREE, own, reports, None) is not keeps_turn
+
+
 def test_an_upgrade_waits_for_the_members_of_0_7_that_have_the_same_name() -> None:
     own, old = replace(OLD, sources=7, code_version=3, is_unmigrated=True), replace(OLD, runs_0_7=True)
     for reports in ({1: own, 2: old, 3: old}, {1: own, 2: own, 3: old}):

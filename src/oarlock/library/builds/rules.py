@@ -339,7 +339,12 @@ def _rehearses_first(own: Report, reports: Reports) -> bool:
     """
     if any(each.is_rehearsing and _has_same_upgrades(each, own) for each in reports.values()):
         return False
-    able = _having(_reliable(reports), Condition.CURRENT, Condition.STANDING_BY)
+    # After loading the snapshot, a member is behind for a moment. If it lost its turn, both would begin.
+    able = {
+        member: each
+        for member, each in _reliable(reports).items()
+        if each.condition is not Condition.BEHIND or (each.was_ready and each.tenure == own.tenure)
+    }
     alike = [member for member, each in able.items() if each.identity == own.identity and each.is_unmigrated]
     if not own.tenure.is_paused:  # Without a pause, no snapshot is on its way to those that stand by.
         alike = [member for member in alike if able[member].condition is Condition.CURRENT]
