@@ -487,7 +487,7 @@ def test_a_member_halts_at_a_statement_with_another_outcome(sql: str, difference
     follower = Follower(SharingScript()).follow(leader)
     follower.adapter.backend.store.copy.writer.run("update parents set name = 'eve' where id = 2")
     leader.run(sql, catches=True)
-    with pytest.raises(Diverged, match=f"{difference}.*backup --until 2"):
+    with pytest.raises(Diverged, match=f"{difference}.*previous SQLite.*backup --until 2`, which loses"):
         follower.follow(leader)
 
 

@@ -136,8 +136,10 @@ class SqliteLog:
         self.has_diverged = True
         error = Diverged(
             f"the entry at index {index} has another outcome here than on its leader ({difference}). This "
-            "member takes the state of one that has applied it. If none has, check that they run the SQLite "
-            f"that the leader ran, or restore the result of `oarlock replica backup --until {index - 1}`"
+            "member takes the state of one that has applied it. If none has, and SQLite has changed, start "
+            "the members with the previous SQLite, wait until they are healthy, and stop them cleanly. "
+            f"Otherwise, restore the result of `oarlock replica backup --until {index - 1}`, which loses all "
+            "later commands, even acknowledged ones"
         )
         error.difference = difference
         return error
