@@ -72,13 +72,13 @@ _RELEASE_SECONDS = 600.0
 """How long a worker waits for the member's stop, which may hand over a large state and write a snapshot."""
 QUIET_SECONDS = 5.0
 """How long a worker waits for its member before it says so, and the least time between two such lines."""
+_LOADING_SECONDS = 20.0
+"""The same for a member that names no obstacle, and may only be slow. gunicorn kills a worker after 30 s."""
 _NOTICE_SECONDS = 4.0
 """After this time, which is more than the member lingers, the worker warns that it still waits."""
 _WAITS_FOR_STOP = (
     "this worker waits for the shared member in %s to stop, which may write a snapshot first: do not kill it"
 )
-_LOADING_SECONDS = 20.0
-"""The same for a member that names no obstacle, and may only be slow. gunicorn kills a worker after 30 s."""
 READS_PER_CONNECTION = 20
 """A loop gets its own connection after so many reads, because some servers start a loop for each request."""
 
