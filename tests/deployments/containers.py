@@ -36,11 +36,12 @@ from typing import Any
 import pytest
 
 from oarlock.server.processes import HOST, PortReservation
+from tests.pace import Pace
 from tests.polling import PATIENCE, insist
 
 _NAMESPACES = ("unshare", "--map-root-user", "--pid", "--mount-proc", "--kill-child")
 _CALL_INTERVAL = 0.03
-"""The pause between two calls of a client, which leaves CPU time for the starting processes."""
+"""The shortest pause between two calls of a client, which leaves CPU time for the starting processes."""
 
 _LOGGING = """
 import logging
@@ -109,6 +110,9 @@ class Container:
         directory.mkdir()
         (directory / "app.py").write_text(_APP)
         (directory / "log").touch()
+        # Python would take cached bytecode for that of a release with the same size, from the same second.
+        # This file prevents a cache here, and leaves those of the libraries alone.
+        (directory / "__pycache__").touch()
 
     @property
     def is_running(self) -> bool:
@@ -131,14 +135,12 @@ class Container:
         self.install(release)
         shutil.rmtree(self.directory / "workers", ignore_errors=True)
         (self.directory / "workers").mkdir()
-        # Python would take cached bytecode for that of a release with the same size, from the same second.
-        environment = self.environment | {"PYTHONDONTWRITEBYTECODE": "1"}
         gunicorn = [sys.executable, "-m", "gunicorn", "--bind", f"{HOST}:{self._port}", *self._flags]
         with (self.directory / "log").open("a") as log:
             self._process = subprocess.Popen(
                 [*_NAMESPACES, *gunicorn, "app:app"],
                 cwd=self.directory,
-                env=environment,
+                env=self.environment,
                 stdout=log,
                 stderr=log,
             )
@@ -208,12 +210,14 @@ class Ledger:
     errors: dict[str, tuple[str, str]] = field(default_factory=dict)
     unanswered: set[str] = field(default_factory=set)
     counts: Counter[str] = field(default_factory=Counter)
+    pace: Pace = field(default_factory=lambda: Pace(_CALL_INTERVAL))
 
     def until_answered(self, names: str, calls: int = 5) -> None:
         """Wait until each of these containers has acknowledged that many more calls."""
         goals = {name: self.counts[name] + calls for name in names}
 
         def have_answered() -> None:
+            self.pace.burst()
             assert all(self.counts[name] >= goals[name] for name in names), list(self.errors.values())[-3:]
 
         insist(have_answered)
@@ -283,7 +287,7 @@ class Containers(dict[str, Container]):
         ledger, over = Ledger(), threading.Event()
 
         def keep_calling(name: str) -> None:
-            while not over.wait(_CALL_INTERVAL):
+            while not over.wait(ledger.pace.seconds()):
                 key = f"{name}-{uuid.uuid4().hex}"
                 try:
                     ledger.answers[key] = self[name].submit(method, key, *arguments)

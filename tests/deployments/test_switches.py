@@ -164,6 +164,7 @@ OWN_SNAPSHOTS = """
 """
 
 
+@pytest.mark.middle_release
 def test_a_member_of_0_7_takes_over_again_from_builds_that_fail(tmp_path: Path, tmp_path_factory) -> None:
     with containers_in(tmp_path, "abc", ["--threads=3"], request_timeout=25, shared=False) as containers:
         till = Till(containers, OBJECTS + OWN_SNAPSHOTS)
@@ -186,6 +187,7 @@ def test_a_member_of_0_7_takes_over_again_from_builds_that_fail(tmp_path: Path, 
             assert "KeyError" not in containers["a"].log() + containers["b"].log()
 
 
+@pytest.mark.middle_release
 @pytest.mark.parametrize("builds", [(None, None), ("old", "new")], ids=["plain", "builds"])
 def test_a_database_of_0_7_is_upgraded_under_load(builds, tmp_path: Path, tmp_path_factory) -> None:
     with containers_in(tmp_path, "abc", ["--threads=3"], request_timeout=25, shared=False) as containers:

@@ -209,6 +209,7 @@ def test_after_kill_9_of_all_the_old_build_runs_once_more_or_an_operator_accepts
 
 
 @pytest.mark.peers
+@pytest.mark.middle_release
 def test_a_cluster_of_0_6_adopts_builds_and_gives_them_up(servers: Servers, tmp_path_factory) -> None:
     earlier = servers.environment = environment_of(RELEASE_0_6, tmp_path_factory)
     servers.found(None)

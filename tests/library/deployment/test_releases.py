@@ -1,4 +1,4 @@
-"""Members of the previous release run beside today's, with builds, while every member is called.
+"""Members of 0.7 run beside today's, with builds, while every member is called.
 
 No call fails, and no answer is taken back. Each build has its own price, so the ledger also shows a member
 that has executed another build's commands instead of loading a snapshot.
@@ -23,7 +23,7 @@ from tests.library.deployment.test_ledger import NEW, OLD, Servers
 from tests.older_release import RELEASE_0_7, environment_of
 from tests.polling import PATIENCE
 
-pytestmark = pytest.mark.peers
+pytestmark = [pytest.mark.peers, pytest.mark.middle_release]
 
 Release = dict[str, str]
 TODAY: Release = {}
