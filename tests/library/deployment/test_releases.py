@@ -1,4 +1,4 @@
-"""Members of 0.7 run beside today's, with builds, while every member is called.
+"""Members of an earlier release run beside today's, with builds, while every member is called.
 
 No call fails, and no answer is taken back. Each build has its own price, so the ledger also shows a member
 that has executed another build's commands instead of loading a snapshot.
@@ -20,10 +20,10 @@ import pytest
 
 from oarlock.server.processes import PortReservation
 from tests.library.deployment.test_ledger import NEW, OLD, Servers
-from tests.older_release import RELEASE_0_7, environment_of
+from tests.older_release import RELEASE_0_7, RELEASE_0_8, environment_of
 from tests.polling import PATIENCE
 
-pytestmark = [pytest.mark.peers, pytest.mark.middle_release]
+pytestmark = pytest.mark.peers
 
 Release = dict[str, str]
 TODAY: Release = {}
@@ -59,9 +59,11 @@ class MixedServers(Servers):
         return re.findall(r".*(?:differ|added or edited|Traceback).*", logs)
 
 
-@pytest.fixture
-def previous(tmp_path_factory: pytest.TempPathFactory) -> Release:
-    return environment_of(RELEASE_0_7, tmp_path_factory)
+@pytest.fixture(
+    params=[pytest.param(RELEASE_0_7, marks=pytest.mark.middle_release), RELEASE_0_8], ids=["0.7", "0.8"]
+)
+def previous(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
+    return environment_of(request.param, tmp_path_factory)
 
 
 @pytest.fixture(params=["InObjects", "InTables"])
