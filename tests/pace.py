@@ -27,10 +27,6 @@ class Pace:
         """Start a burst, or extend the current one."""
         self._burst_ends = time.monotonic() + _BURST_SECONDS
 
-    def seconds(self) -> float:
-        """Return the length of a pause that begins now."""
-        idle = time.monotonic() > self._burst_ends
-        return self._seconds + idle * self._idle_seconds
-
     async def pause(self) -> None:
-        await asyncio.sleep(self.seconds())
+        idle = time.monotonic() > self._burst_ends
+        await asyncio.sleep(self._seconds + idle * self._idle_seconds)

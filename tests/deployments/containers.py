@@ -36,12 +36,11 @@ from typing import Any
 import pytest
 
 from oarlock.server.processes import HOST, PortReservation
-from tests.pace import Pace
 from tests.polling import PATIENCE, insist
 
 _NAMESPACES = ("unshare", "--map-root-user", "--pid", "--mount-proc", "--kill-child")
 _CALL_INTERVAL = 0.03
-"""The shortest pause between two calls of a client, which leaves CPU time for the starting processes."""
+"""The pause between two calls of a client, which leaves CPU time for the starting processes."""
 
 _LOGGING = """
 import logging
@@ -210,14 +209,12 @@ class Ledger:
     errors: dict[str, tuple[str, str]] = field(default_factory=dict)
     unanswered: set[str] = field(default_factory=set)
     counts: Counter[str] = field(default_factory=Counter)
-    pace: Pace = field(default_factory=lambda: Pace(_CALL_INTERVAL))
 
     def until_answered(self, names: str, calls: int = 5) -> None:
         """Wait until each of these containers has acknowledged that many more calls."""
         goals = {name: self.counts[name] + calls for name in names}
 
         def have_answered() -> None:
-            self.pace.burst()
             assert all(self.counts[name] >= goals[name] for name in names), list(self.errors.values())[-3:]
 
         insist(have_answered)
@@ -287,7 +284,7 @@ class Containers(dict[str, Container]):
         ledger, over = Ledger(), threading.Event()
 
         def keep_calling(name: str) -> None:
-            while not over.wait(ledger.pace.seconds()):
+            while not over.wait(_CALL_INTERVAL):
                 key = f"{name}-{uuid.uuid4().hex}"
                 try:
                     ledger.answers[key] = self[name].submit(method, key, *arguments)

@@ -22,8 +22,6 @@ from oarlock.library.consistency import replica_check
 from oarlock.machine import MachineAdapter
 
 PATIENCE = 60
-PAUSE_SECONDS = 0.0 if os.environ.get("NIGHTLY") else 0.1
-"""Without a pause between their rounds, the clients take the CPU time that a starting member needs."""
 progress = SimpleNamespace(count=0)
 
 
@@ -123,7 +121,6 @@ def work(name: str, client, orders, hits, jobs) -> None:
                 assert job.item == order
             assert repr(orders.get("latest")) == repr(order)
         progress.count = count
-        reader.join(PAUSE_SECONDS)
 
 
 if __name__ == "__main__":
