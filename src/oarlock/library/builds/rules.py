@@ -339,16 +339,19 @@ def _rehearses_first(own: Report, reports: Reports) -> bool:
     """
     if any(each.is_rehearsing and _has_same_upgrades(each, own) for each in reports.values()):
         return False
-    # After loading the snapshot, a member is behind for a moment. If it lost its turn, both would begin.
-    able = {
-        member: each
-        for member, each in _reliable(reports).items()
-        if each.condition is not Condition.BEHIND or (each.was_ready and each.tenure == own.tenure)
-    }
+    able = {member: each for member, each in _reliable(reports).items() if _has_turn(each, own.tenure)}
     alike = [member for member, each in able.items() if each.identity == own.identity and each.is_unmigrated]
     if not own.tenure.is_paused:  # Without a pause, no snapshot is on its way to those that stand by.
         alike = [member for member in alike if able[member].condition is Condition.CURRENT]
     return bool(alike) and able[min(alike, key=lambda member: (not able[member].was_ready, member))] is own
+
+
+def _has_turn(report: Report, tenure: Tenure) -> bool:
+    """Whether a member is among those that may rehearse in a tenure."""
+    if report.condition is not Condition.BEHIND:
+        return True
+    # A member is behind for a moment after it has loaded the snapshot. If it lost its turn, two would begin.
+    return report.was_ready and report.tenure == tenure
 
 
 def latest_rehearsal(own: Report, reports: Reports) -> Tenure | None:

@@ -319,7 +319,7 @@ class _Embedded(Application):
         if (archive := self._machine.archive) is not None:
             parts.callback(runtime.spawn(_keep_trimmed(archive)).cancel)
             if self._is_snapshot_reproducible(runtime):
-                # One archived database for each restart would soon displace that from before a mistake.
+                # If each restart archived a snapshot, the one from before a mistake would soon have to go.
                 archive.do_without(self._machine.adapter.replaced_at)
         if self._assembly.tie_breaker:
             parts.callback(runtime.spawn(pass_leadership_on(runtime)).cancel)

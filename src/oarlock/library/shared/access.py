@@ -73,7 +73,7 @@ _RELEASE_SECONDS = 600.0
 QUIET_SECONDS = 5.0
 """How long a worker waits for its member before it says so, and the least time between two such lines."""
 _LOADING_SECONDS = 20.0
-"""The same for a member that names no obstacle, and may only be slow. gunicorn kills a worker after 30 s."""
+"""How long a worker is quiet about a member that names no obstacle. gunicorn kills a worker after 30 s."""
 _NOTICE_SECONDS = 4.0
 """After this time, which is more than the member lingers, the worker warns that it still waits."""
 _WAITS_FOR_STOP = (
