@@ -47,6 +47,7 @@ from oarlock.library.shared.messages import (
     decode_batch,
     decode_response,
 )
+from oarlock.library.shared.orm_listeners import ListenerCheck
 from oarlock.library.shared.rendezvous import connect, socket_path
 from oarlock.library.source_code import code_of, source_files
 from oarlock.library.type_reference import Program, TypeReference
@@ -105,6 +106,9 @@ class SharedLink(PooledLink):
         self._start = encode(replace(start, master=gunicorn_master()))
         self._greeting = frame(0, start.greeting)
         self._optional_greeting = frame(0, replace(start.greeting, files={}, optional=True))
+        self._listener_check = ListenerCheck(
+            start.greeting.settings.build, start.greeting.code, start.greeting.machine.module
+        )
         self._path = ""
         self._reason = ""
         """What the member's process waits for, while it starts."""
@@ -250,6 +254,7 @@ class SharedLink(PooledLink):
             if self._accepted is not channel:
                 self._accepted = channel
                 self._accept(channel)
+            self._listener_check.compare(notice.listeners)
 
     def _disconnected(self, channel: Channel) -> None:
         super()._disconnected(channel)

@@ -17,6 +17,7 @@ from oarlock.library.backup.settings import Backups
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import Result
+from oarlock.library.shared.orm_listeners import Listeners
 from oarlock.library.source_code import imported_files
 from oarlock.library.type_reference import Program, TypeReference
 from oarlock.runtime.settings import RuntimeLimits
@@ -123,6 +124,7 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     """See `Heartbeat.level`."""
     number: int = 0
     """Counts the reports of one process. It is 0 before Oarlock 0.8, which knows no `Hello.optional`."""
+    listeners: Listeners | None = None  # compat-peer: 0.8, which reports none
 
 
 _Response = Result | Failure | StatusUpdate | Starting
