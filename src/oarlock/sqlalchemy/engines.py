@@ -19,6 +19,7 @@ try:
     from oarlock.sqlalchemy.models import ModelCheck
     from oarlock.sqlalchemy.other_engines import watch_other_engines
     from oarlock.sqlalchemy.sessions import note_engine, note_statement, watch_sessions
+    from oarlock.sqlalchemy.skipped_listeners import warn_of_skipped_listeners
 except ImportError as error:
     raise ImportError('this needs SQLAlchemy 2: run pip install "oarlock[sqlalchemy]"') from error
 
@@ -61,9 +62,9 @@ def _create(machine: SqliteMachine) -> Engine:
     created = create_engine(
         "sqlite+oarlock://", creator=lambda: Connection(store), poolclass=NullPool, pool_reset_on_return=None
     )
-    cast(Dialect, created.dialect).model_check = ModelCheck(
-        store, declared_by(type(machine)).version, warnings
-    )
+    dialect = cast(Dialect, created.dialect)
+    dialect.model_check = ModelCheck(store, declared_by(type(machine)).version, warnings)
+    dialect.warnings = warnings
     return created
 
 
@@ -81,6 +82,11 @@ class Dialect(SQLiteDialect_pysqlite):
     supports_statement_cache = True
     execution_ctx_cls = _ExecutionContext
     model_check: ModelCheck
+    warnings: dict[str, str]
+
+    def initialize(self, connection: Any) -> None:
+        super().initialize(connection)
+        warn_of_skipped_listeners(connection.engine, self.warnings)
 
     def connect(self, *arguments: Any, **options: Any) -> Any:
         raise UsageError("this URL names no database: use oarlock.sqlalchemy.engine(self)")
