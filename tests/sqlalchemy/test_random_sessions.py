@@ -41,10 +41,19 @@ class Again(BaseException):
     pass
 
 
+def count_commit(session: Session) -> None:
+    session.info["commits"] += 1
+
+
+Failures = dict[int, tuple[Exception, bool]]
+"""The exception of each nested command, and whether it has rolled back the changes of its caller."""
+
+
 class PlainBank:
     """Gives each call one transaction and one new session. It knows nothing of Oarlock.
 
     A nested command that fails must have no effect. So the call begins again, and skips that command.
+    Only its rollback of the caller's pending changes remains, as on any database.
     """
 
     def __init__(self, path: Path, options: dict[str, Any]) -> None:
@@ -57,23 +66,31 @@ class PlainBank:
         self.raw.execute("insert into accounts values ('ann', 100), ('bob', 100)")
 
     def run(self, steps: list[Any]) -> list[int]:
-        failures: dict[int, Exception] = {}
+        failures: Failures = {}
         while True:
             with (
                 suppress(Again),
                 self._engine.begin() as connection,
                 Session(connection, join_transaction_mode="create_savepoint", **self._options) as session,
             ):
+                session.info["commits"] = 0
+                sa.event.listen(session, "after_commit", count_commit)
                 return self._follow(steps, session, failures)
 
-    def _follow(self, steps: list[Any], session: Session, failures: dict[int, Exception]) -> list[int]:
+    def _follow(self, steps: list[Any], session: Session, failures: Failures) -> list[int]:
         def call(inner: list[Any]) -> list[int]:
             if id(inner) in failures:
-                raise failures[id(inner)]
+                error, has_rolled_back = failures[id(inner)]
+                if has_rolled_back:
+                    session.rollback()
+                raise error
+            is_pending = bool(session.new or session.dirty or session.deleted)
+            transaction, commits = session.get_transaction(), session.info["commits"]
             try:
                 return self._follow(inner, session, failures)
             except Exception as error:
-                failures[id(inner)] = error
+                has_ended = session.get_transaction() is not transaction
+                failures[id(inner)] = error, is_pending and has_ended and session.info["commits"] == commits
                 raise Again from None
 
         return follow(steps, session, call)

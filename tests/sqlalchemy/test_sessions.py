@@ -23,6 +23,7 @@ from oarlock.machine.execution.on_leader.executor import Sender
 from oarlock.machine.versions import encode_switch
 from oarlock.monitoring.doctor import diagnose
 from oarlock.sqlalchemy import engine
+from oarlock.sqlalchemy.kept_objects import warn_once
 from oarlock.sqlite.calls import run_call
 from tests.polling import PATIENCE, until
 from tests.settings import NIGHTLY
@@ -124,11 +125,29 @@ def test_a_nested_command_keeps_its_callers_changes_and_undoes_its_own(steps: An
     assert teller.balances() == balances
 
 
-@pytest.mark.parametrize("nested", [[DEBIT, RAISE], [CREDIT, RAISE], [COMMIT, RAISE], [ROLLBACK, RAISE]])
+@pytest.mark.parametrize(
+    "nested", [[DEBIT, RAISE], [CREDIT, RAISE], [COMMIT, RAISE], [COMMIT, ROLLBACK, RAISE]]
+)
 def test_changes_that_a_failed_nested_command_has_mixed_up_cannot_be_committed(nested: Any) -> None:
     with pytest.raises(CommandFailed, match="cannot be told apart"):
         (teller := Teller(autoflush=False)).run(DEBIT, ["try", nested], COMMIT)
     assert (teller.run(COMMIT), teller.balances()) == ([], UNCHANGED)
+
+
+@pytest.mark.parametrize("autoflush", [True, False])
+@pytest.mark.parametrize(
+    "nested", [[ROLLBACK, RAISE], [CREDIT, FLUSH, ROLLBACK, RAISE], [ROLLBACK, CREDIT, RAISE]]
+)
+def test_a_caller_can_repeat_what_a_failed_nested_command_has_rolled_back(
+    nested: Any, autoflush: bool, caplog: Any
+) -> None:
+    warn_once.cache_clear()
+    teller = Teller(autoflush=autoflush)
+    if autoflush and nested[0] == ROLLBACK:
+        nested = [LOOK, *nested]
+    teller.run(DEBIT, ["try", nested], DEBIT, ["try", nested], DEBIT, CREDIT, COMMIT)
+    assert teller.balances() == PAID
+    assert caplog.text.count("has rolled back a session with uncommitted changes of its caller") == 1
 
 
 @pytest.mark.parametrize("lazy", ["select", "dynamic", "write_only"])

@@ -19,10 +19,11 @@ from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakSet, ref
 
 from sqlalchemy import Connection, Engine, event, inspect
-from sqlalchemy.orm import InstanceState, Session, SessionTransaction
+from sqlalchemy.orm import Session, SessionTransaction
 
 from oarlock.errors import UsageError
 from oarlock.machine.encoding.table_models import tables_in
+from oarlock.sqlalchemy import kept_objects
 from oarlock.sqlalchemy.dbapi import DRIVER
 from oarlock.sqlalchemy.edits import Edits
 from oarlock.sqlite.calls import Call, running_call
@@ -38,6 +39,10 @@ _SHARED = (
 _MIXED = (
     "a nested command has failed after it changed a session that had uncommitted changes of its caller, and "
     "the two cannot be told apart: commit before you call it, or roll back after its exception"
+)
+_ROLLED_BACK = (
+    "a nested command has rolled back a session with uncommitted changes of its caller, and then failed. "
+    "Those changes are not stored, unless the caller makes them again: commit before you call it"
 )
 
 
@@ -70,6 +75,7 @@ class _Mark(NamedTuple):
     commits: int = 0
     pending: tuple[int, ...] = ()
     is_spoiled: bool = False
+    transaction: SessionTransaction | None = None
 
 
 class _Binding(NamedTuple):
@@ -83,8 +89,6 @@ _uses: WeakKeyDictionary[Session, _Use] = WeakKeyDictionary()
 _session_of: WeakKeyDictionary[Connection, ref[Session]] = WeakKeyDictionary()
 _last_served: WeakKeyDictionary[Session, _Binding] = WeakKeyDictionary()
 _used_by_commands: WeakSet[Session] = WeakSet()
-_detached: WeakKeyDictionary[Session, WeakSet[InstanceState[Any]]] = WeakKeyDictionary()
-"""The objects that were still alive when their session was closed at the end of a call."""
 
 
 @dataclass
@@ -97,6 +101,7 @@ class Sessions:
 
     uses: WeakKeyDictionary[Session, _Use] = field(default_factory=WeakKeyDictionary)
     binding: _Binding | None = None
+    has_returned: bool = False
 
     def _ours(self) -> list[tuple[Session, _Use]]:
         if not self.uses:  # Most sessions are gone with their method, and iterating over none is slow.
@@ -114,10 +119,15 @@ class Sessions:
             if not (before.pending or before.is_spoiled):
                 if pending or use.writes != before.writes:
                     _discard_changes(session)
-            elif before != _Mark(use.writes, use.commits, pending, is_spoiled=False):
+            elif use.commits == before.commits and session.get_transaction() is not before.transaction:
+                # The program itself has dropped the caller's changes, as it would on any database.
+                kept_objects.warn_once(_ROLLED_BACK)
+                _discard_changes(session)
+            elif before != _Mark(use.writes, use.commits, pending, False, before.transaction):
                 use.spoiled = session.get_nested_transaction() or session.get_transaction() or session.begin()
 
     def hand_over(self, result: object) -> None:
+        self.has_returned = True
         for session, _ in self._ours():
             for row in tables_in(result):  # Pydantic would dump an expired row as an empty one.
                 if row in session and not inspect(row).expired:
@@ -133,6 +143,7 @@ class Sessions:
                 if not use.has_ended:
                     continue  # The session stays with this call, so its next user is refused.
                 session.expire_all()
+                kept_objects.warn_of_expired(session, has_failed=not self.has_returned)
             if self.binding and session.bind is self.binding.engine:
                 _last_served[session] = self.binding
             del _uses[session]
@@ -173,27 +184,15 @@ def _end_transaction(session: Session, use: _Use) -> None:
 
 
 def _close(session: Session) -> None:
-    if states := [each for each in session.identity_map.all_states() if not each.modified]:
-        _detached.setdefault(session, WeakSet()).update(states)
+    kept_objects.note_detaching(session)
     # SQLAlchemy 2.0.22 has added `reset`, and an option that makes `close` final.
     getattr(session, "reset", session.close)()
-
-
-def _check_detached(session: Session) -> None:
-    """Refuse a commit that would omit an edit, because Oarlock has detached the object."""
-    for state in list(_detached.get(session, ())):
-        if state.detached and state.modified:
-            state._expire(state.dict, set())  # Drop the edit, which would otherwise fail every later command.
-            raise UsageError(
-                f"an edit of a {state.class_.__name__} cannot be stored, because an earlier call has loaded "
-                "that object: load it again in the command that edits it"
-            )
 
 
 def _mark(session: Session, use: _Use) -> _Mark:
     if pending := use.edits.summary(session):
         use.edits.watch(session)
-    return _Mark(use.writes, use.commits, pending, use.is_spoiled)
+    return _Mark(use.writes, use.commits, pending, use.is_spoiled, session.get_transaction())
 
 
 def _discard_changes(session: Session) -> None:
@@ -267,7 +266,9 @@ def _on_commit(session: Session) -> None:
             raise UsageError(_SHARED)
         if use.is_spoiled:
             raise UsageError(_MIXED)
-        _check_detached(session)
+        kept_objects.check_detached(session)
+        if _is_ours(session, use):
+            kept_objects.warn_of_lost_edits()
 
 
 def _on_committed(session: Session) -> None:
