@@ -7,7 +7,7 @@ import cProfile
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, closing, suppress
+from contextlib import AsyncExitStack, closing, nullcontext, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -31,6 +31,7 @@ from tests.sqlalchemy.bank import Account, Base, Teller, bank_with, follow, held
 from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Leader
 from tests.sqlite.test_leaders import by_role
+from tests.sqlite.test_statement_log import assert_replays
 
 DEBIT, CREDIT, LOOK = ["add", "ann", -30], ["add", "bob", 30], ["look", "ann"]
 COMMIT, FLUSH, ROLLBACK, RAISE = ["commit"], ["flush"], ["rollback"], ["raise"]
@@ -59,6 +60,39 @@ def test_flushed_changes_without_a_commit_fail_only_their_command() -> None:
         (teller := Teller()).run(DEBIT, FLUSH)
     teller.run(DEBIT, CREDIT, COMMIT)
     assert teller.balances() == PAID
+
+
+@pytest.mark.parametrize(
+    ("sql", "is_empty"),
+    [
+        ("delete from accounts where name = 'eve'", True),
+        ("insert into accounts values ('ann', 1)", True),
+        ("insert or fail into accounts values ('eve', 1), ('ann', 1)", False),
+        ("delete from accounts where 0; create table log (line)", False),
+        ("delete from accounts where 0; pragma user_version = 1", False),
+    ],
+)
+def test_a_transaction_that_has_changed_nothing_needs_no_commit(sql: str, is_empty: bool) -> None:
+    class Bank(bank_with(), version=2):
+        @oarlock.command
+        def attempt(self) -> None:
+            with suppress(sa.exc.IntegrityError):
+                for each in sql.split(";"):
+                    self.SESSION.execute(sa.text(each))
+
+        @oarlock.command
+        def attempt_and_pay(self) -> None:
+            self.attempt()
+            self.run([DEBIT, CREDIT, COMMIT])
+
+    teller = Teller(Bank)
+    for command in (Bank.attempt, Bank.attempt_and_pay):
+        with (
+            nullcontext() if is_empty else pytest.raises(CommandFailed, match="neither committed nor closed")
+        ):
+            teller.submit(command)
+    assert teller.balances() == (PAID if is_empty else UNCHANGED)
+    assert_replays(teller)
 
 
 def test_no_cached_row_outlasts_an_abandoned_batch_or_a_query() -> None:

@@ -45,6 +45,8 @@ class Connection:
         self._transaction: Savepoint | None = None
         self._call: Call | None = None
         """The call that has begun the transaction."""
+        self._changes_before: int | None = None
+        """SQLite's count of changed rows when the transaction began; None once that has a definition."""
         self._is_closed = self._has_begun = self.reads_uncommitted = False
         self._ends_with_release = False
         self._isolation_level: str | None = ""
@@ -142,14 +144,23 @@ class Connection:
                 self._begin(savepoints, ends_with_release=False)
             elif statement.verb == "savepoint":
                 self._begin(savepoints, ends_with_release=True)
+            if is_definition:
+                self._changes_before = None
             if statement.verb == "drop":
                 indexes = self._database.execute(_SEEN_BY_ALEMBIC, {"table": dropped_by(sql)[1]})
                 self._store.copy.writer.dropped.update(("index", name) for (name,) in indexes)
         return self._database
 
     def _begin(self, savepoints: Savepoints, *, ends_with_release: bool) -> None:
-        self._transaction = savepoints.begin(None)
+        self._transaction = savepoints.begin(None, self._end_if_empty)
         self._call, self._ends_with_release = running_call(), ends_with_release
+        self._changes_before = self._store.copy.writer.raw.total_changes
+
+    def _end_if_empty(self) -> bool:
+        if self._store.copy.writer.raw.total_changes != self._changes_before:
+            return False
+        self._transaction = None
+        return True
 
     def commit_if_released(self) -> None:
         """In autocommit mode, the outermost savepoint is a transaction, which its RELEASE commits."""

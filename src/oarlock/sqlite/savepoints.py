@@ -27,6 +27,8 @@ class Savepoint:
     """An open savepoint. One without a name is the transaction of an ORM, beyond which no name reaches."""
 
     name: str | None
+    end_if_empty: Callable[[], bool] | None = None
+    """For a transaction: tells whether it has changed nothing, and if so, lets its connection forget it."""
 
 
 class Savepoints:
@@ -63,8 +65,8 @@ class Savepoints:
                 break
         raise sqlite3.OperationalError(f"no such savepoint: {name}")
 
-    def begin(self, name: str | None) -> Savepoint:
-        savepoint = Savepoint(name)
+    def begin(self, name: str | None, end_if_empty: Callable[[], bool] | None = None) -> Savepoint:
+        savepoint = Savepoint(name, end_if_empty)
         self._run(f"savepoint s{len(self.open)}")
         self.open.append(savepoint)
         return savepoint
@@ -81,6 +83,9 @@ class Savepoints:
 
     def finish(self) -> None:
         """Keep the changes of the remaining savepoints, as COMMIT would."""
+        # A DELETE that finds no row needs no commit.
+        if self.open and (last := self.open[-1]).end_if_empty and last.end_if_empty():
+            self.release(last)
         if self.has_transaction:
             raise UsageError(
                 "a session or connection has written, but was neither committed nor closed: call its "
