@@ -6,7 +6,7 @@ import importlib
 import sqlite3
 import sys
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -98,6 +98,23 @@ def test_a_command_that_flushes_without_a_commit_fails_and_leaves_no_session(old
         leader.submit(Notes.forget)
     assert (leader.submit(Notes.save, "b"), leader.machine.titles()) == (1, ["b"])
     assert not notes.db.session.registry.registry
+
+
+def test_a_helpers_own_context_closes_its_session(old_app: Any) -> None:
+    notes = importlib.import_module("notes")
+
+    class Notes(notes.Notes, version=2):
+        @oarlock.command
+        @notes.in_app
+        def save_after_failure(self) -> int:
+            with suppress(LookupError), flask.current_app.app_context():
+                notes.db.session.add(notes.Note(title="given up"))
+                notes.db.session.flush()
+                raise LookupError
+            return self.save("kept")
+
+    (machine := Notes()).save_after_failure()
+    assert machine.titles() == ["kept"]
 
 
 def test_an_older_environment_fails_until_it_uses_the_applications_engine(old_app: Any) -> None:
