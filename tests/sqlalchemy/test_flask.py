@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import importlib
+import re
+import shutil
 import sqlite3
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -127,6 +130,24 @@ def test_an_older_environment_fails_until_it_uses_the_applications_engine(old_ap
         notes.Notes().save("a")
     path.write_text(template.replace(usual, f"{corrected}\n    connectable = engine"))
     assert notes.Notes().save("a") == 1
+
+
+@pytest.mark.peers
+@pytest.mark.skipif(not shutil.which("sqlite3"), reason="sqlite3 is not installed")
+@pytest.mark.parametrize("is_stamped", [True, False])
+def test_a_file_that_the_migrations_have_not_built_moves_in(old_app: Any, is_stamped: bool) -> None:
+    with closing(sqlite3.connect("notes.db")) as database:
+        database.execute("create index by_hand on note (title, id)")
+        if not is_stamped:
+            database.execute("drop table alembic_version")
+    subprocess.run(blocks(PAGE, "sh")[0], shell=True, check=True)
+    [line] = re.findall(r"`(schema = .*?)`", PAGE.read_text())
+    without_upgrade = re.sub(r"@oarlock.upgrade.*?\"1a6f\"\)", line, PROGRAMS["notes.py"], flags=re.DOTALL)
+    Path("notes.py").write_text(without_upgrade.replace(", version=2", ""))
+    notes = importlib.import_module("notes").Notes()
+    oarlock.restore("notes.db", "a", name="a", initial_cluster="a=http://127.0.0.1:7001", machine=notes)
+    oarlock.replay(moved := type(notes)(), "a")
+    assert moved.titles() == ["old"]
 
 
 def test_a_command_that_only_configures_the_session_gets_one_warning(old_app: Any, caplog: Any) -> None:
