@@ -25,7 +25,7 @@ from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import RealFiles
 from oarlock.storage.archive import archived_files
 from oarlock.sync import Replica
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, until
 from tests.sqlite.cluster import Cluster, close_without_snapshot
 from tests.sqlite.members import Bank, IndexedBank
 
@@ -64,6 +64,10 @@ class Diary(IndexedBank, version=2):
     @oarlock.command
     def fill(self, size: int) -> None:
         self.db.execute("create table filling as select randomblob(?) as data", (size,))
+
+    @oarlock.command
+    def pad(self, data: bytes) -> None:
+        self.db.execute("update accounts set cents = cents where length(?)", (data,))
 
 
 class Refactored(Diary, version=2):
@@ -137,8 +141,8 @@ def test_earlier_states_and_backups_need_no_commands(data: Path, tmp_path: Path)
     last = oarlock.replay(IndexedBank(), tmp_path / "last").index
     assert run(["replica", "backup", str(data), str(tmp_path / "earlier"), f"--until={last - 1}"]) == 0
     sources = [(tmp_path / "last", None, 988), (tmp_path / "earlier", None, 995), (data, last - 1, 995)]
-    for path, until, cents in sources:
-        assert oarlock.replay(bank := IndexedBank(), path, until).version == 2
+    for path, index, cents in sources:
+        assert oarlock.replay(bank := IndexedBank(), path, index).version == 2
         assert bank.balances()["ann"] == cents
 
 
@@ -165,6 +169,49 @@ async def test_restarts_do_not_displace_the_snapshot_from_before_a_mistake(
     assert archived[0] < indexes[0]
     oarlock.replay(diary := Diary(), tmp_path / "a", indexes[0])
     assert diary.balances()["ann"] == 989
+
+
+@pytest.mark.parametrize(
+    ("budget", "ending"), [(0, "snapshot"), (3 << 20, "long log"), (1 << 30, "snapshot")]
+)
+async def test_stops_keep_the_way_back_of_a_large_database_until_the_next_snapshot(
+    cluster: Cluster, tmp_path: Path, budget: int, ending: str
+) -> None:
+    async def start() -> Any:
+        policy = oarlock.SnapshotPolicy(archive_bytes=budget, trailing_entries=0)
+        return await cluster.start(Diary, snapshots=policy)
+
+    def archived() -> list[tuple[int, bool]]:
+        found = archived_files(RealFiles(), tmp_path / "a")
+        return [(each.last_index, each.is_held) for each in found if each.is_snapshot]
+
+    replica = await start()
+    await replica.upgrade()
+    await replica.submit(Diary.fill, 8_000_000)
+    # These fill one segment, which the snapshot deletes, and most of a second, which a stop could delete.
+    for _ in range(4):
+        await replica.submit(Diary.pad, bytes(950_000))
+    await replica.submit(Diary.pay, 1)
+    base = await replica.snapshot()
+    await replica.submit(Diary.pay, 10)
+    good = replica.status().applied_index
+    for _ in range(3):
+        await replica.submit(Diary.pay, 100)
+        await replica.submit(Diary.pad, bytes(150_000))
+        await replica.close()
+        oarlock.replay(diary := Diary(), tmp_path / "a", good)
+        assert diary.balances()["ann"] == 989
+        assert archived() == [(base, True)]
+        replica = await start()
+        assert replica.status().snapshot.index > good
+    await replica.submit(Diary.pay, 1)
+    if ending == "snapshot":
+        await replica.snapshot()
+    else:
+        await replica.submit(Diary.pad, bytes(150_000))
+        await replica.close()
+    assert archived() == ([(base, False)] if budget == 1 << 30 else [])
+    await until(lambda: len([*(tmp_path / "a" / "wal").glob("*.log")]) == 1)
 
 
 @pytest.mark.parametrize("machine", [None, "tests.sqlite.members:IndexedBank", f"{__name__}:OtherResult"])

@@ -128,6 +128,37 @@ def test_it_is_emptied_if_it_is_turned_off_or_belongs_to_an_earlier_member(optio
     assert Member(member.files, **options).archived_bytes() == 0
 
 
+def stopped_member(size: int) -> Member:
+    """Return a member without a budget, after a start that follows a stop with a snapshot of this size."""
+    member = Member(budget=0)
+    member.append(12)
+    member.snapshot(size)
+    member.archive.keep_way_back(12)
+    member.append(1)
+    member.snapshots.write(Snapshot(13, 1, Configuration((1,))), [b"x" * size])
+    member.snapshots.keep([])
+    return Member(member.files, budget=0)
+
+
+def test_a_held_snapshot_does_not_expire_but_ends_with_the_next_one_or_with_its_member() -> None:
+    member = stopped_member(100)
+    member.now += 10 * DAY
+    member.archive.trim()
+    assert member.stored().snapshots() == [12, 13]
+    member.work(1)
+    assert member.archived_bytes() == member.archive.held == 0
+    assert Member(stopped_member(100).files, owner=8).archived_bytes() == 0
+
+
+def test_a_held_snapshot_yields_to_a_lack_of_space() -> None:
+    member = stopped_member(10 * SEGMENT)
+    member.files.set_capacity(60 * SEGMENT)
+    member.archive.trim()
+    assert member.archive.size == member.archived_bytes() > 10 * SEGMENT
+    member.space.make_way(member.space.free - SEGMENT)
+    assert member.archived_bytes() == member.archive.held == 0
+
+
 def test_a_small_disk_has_as_much_room_for_the_state_as_without_an_archive() -> None:
     members = [Member(MemoryFiles(), budget=budget) for budget in (0, 1 << 30)]
     for member in members:

@@ -608,6 +608,11 @@ class Runtime:
         """Return a stored snapshot in the form that `machine.install` takes. Raises `StorageError`."""
         return await self.in_thread(prepare, self._snapshot_storage, machine, index)
 
+    @property
+    def uncovered_bytes(self) -> int:
+        """See `SnapshotWriter.uncovered_bytes`."""
+        return self._snapshots.uncovered_bytes
+
     def retry_snapshots(self) -> None:
         """End the delay that follows a failed snapshot, because its cause is gone."""
         self._snapshots.retry()

@@ -107,7 +107,7 @@ class SnapshotWriter:
         self._entries = 0
         """Number of entries applied since `newest`."""
         self._bytes = 0
-        """Size of the entries applied since `newest`."""
+        """Size of the entries applied since `newest`, or since the snapshot that the archive holds."""
         self._bytes_until_check = 0
         """How far the log may still grow before `applied` checks its space."""
         self._delay = 0.0
@@ -145,6 +145,11 @@ class SnapshotWriter:
     def writing(self) -> bool:
         """Whether a snapshot is being written."""
         return self._writing is not None
+
+    @property
+    def uncovered_bytes(self) -> int:
+        """Size of the applied entries that the next snapshot would allow to delete."""
+        return self._bytes
 
     def disk_capacity(self, size: int) -> float:
         """Return the largest state for which the disk has room, or infinity if that is unknown.
@@ -193,7 +198,9 @@ class SnapshotWriter:
         if self.storage is not None:
             since = 0 if self.newest is None else self.newest.snapshot.index
             self._entries += max(applied_index - since, 0)
-            applied = [len(entry.data) for entry in entries if since < entry.index <= applied_index]
+            # A stop's snapshot has left the log as it was, so it must not postpone the next one.
+            uncut = getattr(self.log_storage, "held_index", 0) or since
+            applied = [len(entry.data) for entry in entries if uncut < entry.index <= applied_index]
             self._bytes += bytes_before + sum(applied)
             if (same_code := self.same_code) is not None:
                 # Without the first entry, an empty member gets a snapshot even after an undetected change.
@@ -521,7 +528,7 @@ class SnapshotWriter:
     async def _prune(self, storage: SnapshotStorage) -> None:
         """Delete the snapshots that neither this member nor a follower needs."""
         offers = [progress.snapshot_transfer.offered for progress in self.raft.progress.values()]
-        wanted = [offered.snapshot.index for offered in offers if offered is not None]
+        wanted = [offered.snapshot.index for offered in offers if offered is not None and not self.is_hurried]
         if self.raft.snapshots.fetching is not None:
             wanted.append(self.raft.snapshots.fetching.snapshot.index)
         if self.newest is not None:

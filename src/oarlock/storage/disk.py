@@ -97,6 +97,7 @@ class DiskStorage:
         self._directory = directory
         self._durable_index = durable_index
         self._snapshot_index = snapshot_index
+        self._archive = None if space is None else space.archive
         self._entries_kept = entries_kept
         self._rereads = rereads
         self._truncations: list[Truncation] = []
@@ -150,7 +151,7 @@ class DiskStorage:
                 self._snapshot_index,
                 self._entries_kept,
                 rereads=self._rereads,
-                archive=None if self._space is None else self._space.archive,
+                archive=self._archive,
             )
             self._truncations = log.truncations
             self._paths = [self._directory / segment_name(each.number) for each in log.state.segments]
@@ -208,7 +209,14 @@ class DiskStorage:
 
     def compact(self, index: Index) -> None:
         """Have the worker delete old segments: see `oarlock.runtime.ports.LogStorage.compact`."""
+        if self._archive is not None and self._archive.way_back:
+            index = min(index, self._archive.way_back)
         self._submit(msgspec.structs.replace(_WAKE_UP, compact=index))
+
+    @property
+    def held_index(self) -> Index:
+        """The index of the snapshot that the archive holds, or 0. The log since then counts as uncovered."""
+        return 0 if self._archive is None else self._archive.held
 
     def _submit(self, append: Append) -> None:
         invariant(

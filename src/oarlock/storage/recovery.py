@@ -143,7 +143,8 @@ def recover(
     last, begin = _last_segment(files, directory / segment_name(numbers[-1])) if numbers else (None, 1)
     paths = _segments(directory, [number for number in numbers if number >= begin])
     unneeded = sys.maxsize if rereads and snapshot_index else max(durable_index, snapshot_index)
-    log = Log(kept=EntryCache(unneeded, entries_kept, snapshot_index))
+    held = 0 if archive is None else archive.held
+    log = Log(kept=EntryCache(unneeded, entries_kept, held or snapshot_index))
     if durable_index <= snapshot_index:
         durable_index = 0
     if not paths and (durable_index or snapshot_index):

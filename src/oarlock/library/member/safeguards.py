@@ -210,7 +210,9 @@ class Safeguards:
 
     def _maintain_files(self, covered: int) -> None:
         if self._machine.files is not None:
-            self._machine.files.tidy(covered)
+            # The checksum files tell when the entries since a held snapshot ran.
+            held = 0 if self._machine.archive is None else self._machine.archive.held
+            self._machine.files.tidy(held or covered)
         with suppress(OSError):
             self._quarantined = self.repair.quarantined()
 

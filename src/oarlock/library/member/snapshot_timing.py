@@ -21,6 +21,8 @@ PAUSE_SECONDS = 0.5
 """A small state gets a snapshot once it has been unchanged for this long, if its budget allows that."""
 _UPGRADE_SECONDS, _ENABLE_SECONDS = 2.0, 3.0
 """How often a member checks whether its snapshots need a higher feature level, and how long it asks."""
+_SMALL_BYTES, _LOG_FACTOR = 4 << 20, 16
+"""A stop shortens the log of a database of up to this size, or this multiple of its log."""
 
 
 class SnapshotTiming:
@@ -81,11 +83,20 @@ class SnapshotTiming:
         execution, self._machine.closing = adapter.execution, True
         runtime.snapshot_at_close &= self.may_snapshot()
         if not execution.replay_runs_code and self.covered() >= execution.code_needed_until:
+            self._keep_way_back()
             return  # Any code can replay this log, and the checksums would copy the whole database.
         if keeper is not None:  # compat-level: 4, at which even an entry without effect depends on the code
             keeper.changed_at = adapter.applied_index
         if self._data_dir is not None and not runtime.failed.done():
             self._check.record_last()
+
+    def _keep_way_back(self) -> None:
+        """Let a large database go back to before this stop, which may be the reaction to a mistake."""
+        archive, newest = self._machine.archive, self._runtime.raft.snapshots.newest
+        if archive is None or newest is None:
+            return
+        if newest.size > max(_SMALL_BYTES, _LOG_FACTOR * self._runtime.uncovered_bytes):
+            archive.keep_way_back(newest.snapshot.index)
 
     async def write_now(self) -> int:
         """Write a snapshot, and return its index. Raises `StorageError`."""
