@@ -77,6 +77,31 @@ async def test_a_failing_write_is_reported_long_before_it_is_late(fleet, shelf, 
     await is_reported(fleet["a"], "cannot write a backup: PermissionError", caplog)
 
 
+async def test_a_restore_on_two_of_three_hosts_reports_for_whom_its_backups_wait(
+    fleet, shelf, tmp_path, caplog, monkeypatch
+):
+    async def restore(name):
+        peers = {each: fleet.url(each) for each in "abc"}
+        await asyncio.to_thread(
+            oarlock.restore, file, fleet.directory / name, name=name, initial_cluster=peers
+        )
+
+    monkeypatch.setattr(backup_schedule, "GRACE_SECONDS_MIN", 0.1)
+    file = await leave_backups(fleet, shelf)
+    fleet.initial = "abc"
+    await restore("a")
+    await restore("b")
+    await fleet.start("ab", backups=shelf())
+    for name in "ab":
+        await is_reported(fleet[name], "or replace them: c", caplog)
+    value = await add(fleet["a"])
+    await fleet["a"].backup(tmp_path / "by-hand.backup")
+    assert shelf.files() == [file]
+    await restore("c")
+    await fleet.start("c", backups=shelf())
+    await shelf.gets(value)
+
+
 async def test_a_conflict_is_reported(fleet, shelf, tmp_path, caplog):
     await fleet.start("a", backups=shelf())
     await shelf.gets(await add(fleet["a"]))

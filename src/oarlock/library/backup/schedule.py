@@ -353,7 +353,7 @@ class BackupSchedule:
         send(self._runtime, Writing(), self._runtime.others)
         try:
             if not (history := logged_id(self._runtime.raft)):
-                raise Busy("the cluster has no history ID yet, for which all members have to run once")
+                raise Busy(self._describe_lack_of_history())
             # A survivor has the only copy of the last writes. But once its cluster has been restored or
             # recovered, it is a leftover, whose backup would only cause a conflict.
             is_survivor = self._newest is not None or self._catalog.newest() is None
@@ -367,6 +367,17 @@ class BackupSchedule:
                 await self._upload(source, history, counterpart)
         finally:
             self._is_writing = False
+
+    def _describe_lack_of_history(self) -> str:
+        """A backup is named after its history, or pruning and restores could not tell two clusters apart."""
+        runtime = self._runtime
+        text = (
+            "no backup is written until the cluster has a history ID, for which all members have to run once"
+        )
+        absent = [each for each in runtime.others if not runtime.is_connected(each)]
+        names = sorted(each.label for each in runtime.configuration.members if each.id in absent)
+        advice = "Start the missing members (restored from the same file, if this one was), or replace them"
+        return f"{text}. {advice}: {', '.join(names)}" if names else text
 
     async def _counterpart(self) -> list[tuple[int, int, int]]:
         """Return this log's entry at the newest backup's last landmark. Forks can have equal terms."""
