@@ -329,6 +329,20 @@ async def test_one_of_the_workers_that_close_together_waits_for_the_stop(machine
 
 
 @pytest.mark.slow
+async def test_a_stop_that_cannot_be_recorded_is_reported_without_a_traceback(
+    machine: Machine, capfd: pytest.CaptureFixture[str]
+) -> None:
+    async with machine.replica() as worker:
+        await worker.submit(Shop.run, "job")
+        (last_use := machine.directory / "LAST_USE").unlink()
+        last_use.mkdir()  # Writing it now fails, as on a full disk.
+    await eventually(machine.has_ended)
+    output = capfd.readouterr().err
+    assert "cannot record the clean shutdown" in output
+    assert "Traceback" not in output
+
+
+@pytest.mark.slow
 async def test_a_worker_that_closes_while_its_member_restarts_waits_for_the_stop(machine: Machine) -> None:
     async with machine.replica() as worker:
         await worker.submit(Shop.run, "job")

@@ -16,7 +16,7 @@ from typing import Any, BinaryIO, cast
 
 import msgspec
 
-from oarlock.errors import OarlockError, UsageError
+from oarlock.errors import OarlockError, StorageError, UsageError
 from oarlock.host.concurrency.runner import fastest_runner
 from oarlock.host.contention import SHORT_SWITCH_INTERVAL, has_default_switch_interval
 from oarlock.host.forks import keep_from_children
@@ -122,7 +122,7 @@ async def _run(
             _log.warning("the shared member gives up its start, because its workers have left")
             starting.cancel()
             await asyncio.wait([starting])
-            await access.close()
+            await _close(access)
             return
         starting.result()
     except OarlockError as error:
@@ -134,9 +134,17 @@ async def _run(
         await service.serve(listener)
     finally:
         access.refuse()
-        await access.close()
+        await _close(access)
         remove_socket(directory)  # The worker may go on to copy or delete the directory.
         service.release_worker()
+
+
+async def _close(access: LocalAccess) -> None:
+    """Stop the member. This process has no caller that could handle a full or failed disk."""
+    try:
+        await access.close()
+    except StorageError as error:
+        _log.error("the shared member has not stopped cleanly, and starts as after a crash: %s", error)
 
 
 async def _refuse(error: OarlockError, listener: socket.socket, room: WaitingRoom) -> None:
