@@ -88,6 +88,27 @@ def test_an_invalid_schema_is_named(schema: Any) -> None:
         Member(type("Wrong", (Script,), {"schema": schema})())
 
 
+@pytest.mark.parametrize(
+    ("schema", "advice"),
+    [
+        (
+            "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t(a);\nCOMMIT;\n",
+            "use that of `.schema`",
+        ),
+        (
+            "BEGIN TRANSACTION;\nCREATE TABLE t(a);\nINSERT INTO t VALUES(1);\nCOMMIT;",
+            "use that of `.schema`",
+        ),
+        ("create table t (a); create trigger r after insert on t begin select 1; end; wrong", "syntax error"),
+    ],
+)
+def test_only_a_dump_in_place_of_the_schema_gets_the_advice_to_move_the_file_in(
+    schema: str, advice: str
+) -> None:
+    with pytest.raises(UsageError, match=advice):
+        Member(type("Wrong", (Script,), {"schema": schema})())
+
+
 @pytest.mark.processes
 def test_a_forked_child_leaves_the_database_alone() -> None:
     member = Member(Bank())

@@ -33,6 +33,12 @@ def statements_in(schema: str) -> Iterator[str]:
         yield each
 
 
+def has_transaction(schema: str) -> bool:
+    """Return whether a schema begins or commits a transaction, as the output of `.dump` does."""
+    first_tokens = (token[0] for each in _split(schema) for token in find_tokens(each)[:1])
+    return any(each.lower() in ("begin", "commit") for each in first_tokens)
+
+
 def shadow_tables(sql: str) -> set[str]:
     """Return the tables in which FTS5 stores the virtual table that a statement creates, if any."""
     match _definition(sql):

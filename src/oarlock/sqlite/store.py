@@ -18,10 +18,14 @@ from oarlock.errors import Stopped, UsageError
 from oarlock.host.durability import sync, sync_directory
 from oarlock.sqlite.connection import Connection, disk_failure
 from oarlock.sqlite.rebuild import rebuild
-from oarlock.sqlite.schema import check_unedited, statements_in
+from oarlock.sqlite.schema import check_unedited, has_transaction, statements_in
 from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
 
 DIRECTORY, _SCHEMA = "sqlite", "schema.sql"
+_IS_DUMP = (
+    "it must not have BEGIN or COMMIT. If it is the output of `.dump`, use that of `.schema` instead, and "
+    "move the rows in with `oarlock replica restore`, which takes the SQLite file"
+)
 _OLDEST_SQLITE = (3, 37)
 """The first release with `pragma table_list`."""
 
@@ -144,7 +148,8 @@ class Store:
             copy.migrate(partial(self.run_schema, copy))
         except (sqlite3.Error, UsageError) as error:
             copy.close()
-            raise UsageError(f"{self.label}.schema is invalid: {error}") from None
+            problem = _IS_DUMP if has_transaction(self.schema) else error
+            raise UsageError(f"{self.label}.schema is invalid: {problem}") from None
         self.is_provisional = copy.writer.chance.has_drawn
         return copy
 
