@@ -120,6 +120,28 @@ def test_a_helpers_own_context_closes_its_session(old_app: Any) -> None:
     assert machine.titles() == ["kept"]
 
 
+def test_an_edit_of_an_object_that_a_query_has_cached_gets_a_warning(old_app: Any, caplog: Any) -> None:
+    notes, cached = importlib.import_module("notes"), []
+
+    class Notes(notes.Notes, version=2):
+        @oarlock.query
+        @notes.in_app
+        def cache(self) -> None:
+            cached.append(notes.Note.query.one())
+
+        @oarlock.command
+        @notes.in_app
+        def rename(self) -> None:
+            cached[0].title = "b"
+            notes.db.session.commit()
+
+    (leader := Leader(Notes())).apply(encode_switch(2))
+    leader.submit(Notes.save, "a")
+    leader.adapter.backend.read(leader.machine.cache)
+    leader.submit(Notes.rename)
+    assert "an edit of a Note cannot be stored" in caplog.text
+
+
 def test_an_older_environment_fails_until_it_uses_the_applications_engine(old_app: Any) -> None:
     notes, path = importlib.import_module("notes"), Path("migrations/env.py")
     template, usual = path.read_text(), "    connectable = get_engine()"

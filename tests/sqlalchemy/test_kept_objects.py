@@ -5,16 +5,10 @@ import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, relationship
 
 import oarlock
-from oarlock.sqlalchemy import engine, kept_objects
+from oarlock.sqlalchemy import engine
 from tests.sqlalchemy.bank import Account, Teller, bank_with, held
 from tests.sqlalchemy.test_sqlmodel import Boat
 from tests.sqlite.members import Leader
-
-
-@pytest.fixture(autouse=True)
-def _forget_earlier_tests(monkeypatch):
-    kept_objects.warn_once.cache_clear()
-    monkeypatch.setattr(kept_objects, "_all_detached", kept_objects._AllDetached())
 
 
 @pytest.mark.parametrize("cached", [0, 250])
@@ -70,6 +64,7 @@ def test_objects_that_only_a_cycle_or_a_traceback_keeps_get_no_warning(caplog):
             session.bind = engine(self)
             session.add(root := Node(children=[Node(), Node()]))
             session.commit()
+            root.itself = root
             if fails:
                 raise LookupError
             return root.id

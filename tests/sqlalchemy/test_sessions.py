@@ -23,7 +23,6 @@ from oarlock.machine.execution.on_leader.executor import Sender
 from oarlock.machine.versions import encode_switch
 from oarlock.monitoring.doctor import diagnose
 from oarlock.sqlalchemy import engine
-from oarlock.sqlalchemy.kept_objects import warn_once
 from oarlock.sqlite.calls import run_call
 from tests.polling import PATIENCE, until
 from tests.settings import NIGHTLY
@@ -175,7 +174,6 @@ def test_changes_that_a_failed_nested_command_has_mixed_up_cannot_be_committed(n
 def test_a_caller_can_repeat_what_a_failed_nested_command_has_rolled_back(
     nested: Any, autoflush: bool, caplog: Any
 ) -> None:
-    warn_once.cache_clear()
     teller = Teller(autoflush=autoflush)
     if autoflush and nested[0] == ROLLBACK:
         nested = [LOOK, *nested]

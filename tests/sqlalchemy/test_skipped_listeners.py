@@ -50,6 +50,7 @@ def test_a_listener_that_would_change_results_gets_one_warning(set_up, missing, 
     "set_up",
     [
         lambda raw: raw.executescript("pragma foreign_keys = on; pragma journal_mode = wal"),
+        lambda raw: raw.execute("pragma case_sensitive_like = off"),
         lambda raw: setattr(raw, "row_factory", lambda cursor, row: {"row": row}),
         lambda raw: raw.execute("select * from notes"),
     ],

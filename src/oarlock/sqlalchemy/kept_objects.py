@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 from functools import lru_cache
 from typing import Any
@@ -20,6 +21,8 @@ _detached_from: WeakKeyDictionary[Session, WeakSet[InstanceState[Any]]] = WeakKe
 """The objects that were still alive when their session was closed at the end of a call."""
 _left_by_success: WeakKeyDictionary[InstanceState[Any], bool] = WeakKeyDictionary()
 """The objects that were left in a session of commands, and whether the first such call had succeeded."""
+_examined: WeakSet[type] = WeakSet()
+"""The models for which garbage has been collected."""
 
 
 class _AllDetached:
@@ -67,7 +70,7 @@ def warn_of_lost_edits() -> None:
     """Report the edits of objects from other sessions. Another thread may have made one only for display."""
     for state in _all_detached.due_for_a_check():
         if state.modified and state.detached:
-            warn_once(_lost_edit(state))
+            warn_once(f"{_lost_edit(state)}. If you pass it to `merge`, ignore this")
 
 
 def _lost_edit(state: InstanceState[Any]) -> str:
@@ -88,11 +91,18 @@ def warn_of_expired(session: Session, has_failed: bool) -> None:
     for state in session.identity_map.all_states():
         if has_failed:
             _left_by_success.setdefault(state, False)
-        elif _left_by_success.get(state):
+        elif not _left_by_success.get(state):
+            _left_by_success.setdefault(state, True)
+        elif state.class_ not in _examined and _survives_a_collection(state):
             warn_once(
                 f"a {state.class_.__name__} is kept beyond its command, and expires in spite of "
                 "`expire_on_commit=False`. A query that reads it can make commands fail, and SQLModel's "
                 "`model_dump` omits its fields: keep plain values instead"
             )
-        else:
-            _left_by_success.setdefault(state, True)
+
+
+def _survives_a_collection(state: InstanceState[Any]) -> bool:
+    """A caught exception keeps an object in a cycle, too. Collecting is slow, so each model gets one try."""
+    _examined.add(state.class_)
+    gc.collect()
+    return state.obj() is not None

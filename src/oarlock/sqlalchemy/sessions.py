@@ -267,8 +267,7 @@ def _on_commit(session: Session) -> None:
         if use.is_spoiled:
             raise UsageError(_MIXED)
         kept_objects.check_detached(session)
-        if _is_ours(session, use):
-            kept_objects.warn_of_lost_edits()
+        kept_objects.warn_of_lost_edits()
 
 
 def _on_committed(session: Session) -> None:

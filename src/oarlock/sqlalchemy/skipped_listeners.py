@@ -17,8 +17,7 @@ _log = logging.getLogger("oarlock.library")
 
 _SETTINGS = (
     # `case_sensitive_like` replaces the function `like`, and has a row of its own.
-    "select 'the function ' || name from pragma_function_list where not builtin"
-    " and (name != 'like' or 'a' like 'A')",
+    "select 'the function ' || name from pragma_function_list where not builtin and name != 'like'",
     "select 'the collation ' || name from pragma_collation_list",
     "select 'the attached database ' || name from pragma_database_list where seq > 1",
     "select 'case_sensitive_like' where 'a' not like 'A'",

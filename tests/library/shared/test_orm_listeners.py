@@ -34,7 +34,7 @@ class Notes(oarlock.SqliteMachine):
     schema = "create table notes (id integer not null primary key)"
 """
 APP = """
-import logging, queue, logging.handlers, sqlalchemy as sa
+import functools, logging, queue, logging.handlers, sqlalchemy as sa
 from notes import Base, Note, Notes, sessions
 from oarlock.sync import Replica
 
@@ -48,7 +48,7 @@ records = queue.Queue()
 logging.getLogger("oarlock").addHandler(handler := logging.handlers.QueueHandler(records))
 handler.addFilter(lambda record: "listeners" in record.msg)
 sa.event.listen(Base, "before_update", audit, propagate=True)
-sa.event.listen(Note.id, "set", audit)
+sa.event.listen(Note.id, "set", functools.partial(audit, "id"))
 sa.event.listen(sa.Engine, "before_cursor_execute", audit)
 with Replica(Notes(), name="a", data_dir="a", initial_cluster="a={url}", shared=True):
     print(records.get().getMessage())

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -57,8 +58,9 @@ class ListenerCheck:
         if missing := sorted(set(_listener_names()).difference(member.names, self._reported)):
             self._reported.update(missing)
             _log.warning(
-                "the shared member's process lacks listeners that this one has registered, so its commands "
-                "and queries do not run them: %s. If they need one, register it when %s is imported",
+                "the shared member's process has started without listeners that this one has. Unless they "
+                "are registered on first use, as by `__declare_last__`, its commands and queries do not run "
+                "them: %s. If they need one, register it when %s is imported",
                 ", ".join(missing),
                 self._module,
             )
@@ -89,7 +91,7 @@ def _unwrapped(listener: Any) -> Any:
         if "fn" not in cells:
             break
         listener = cells["fn"].cell_contents
-    return listener
+    return listener.func if isinstance(listener, partial) else listener
 
 
 def _is_from(function: Any, *packages: str) -> bool:
