@@ -20,6 +20,7 @@ import oarlock
 from oarlock.cli.replica.past import MemberPast
 from oarlock.library.backups import write_backup
 from oarlock.library.member import snapshot_timing
+from oarlock.library.past.past import Past
 from oarlock.storage.files import DiskUsage, RealFiles
 from tests.polling import PATIENCE, until
 from tests.settings import seed_or
@@ -118,6 +119,34 @@ async def test_a_replay_that_another_sqlite_changes_is_refused(cluster: Cluster,
     monkeypatch.setattr("oarlock.sqlite.chance.Chance._native", lambda *_: "another day")
     with pytest.raises(oarlock.IncompatibleCode, match=r"in notes.*SQLite has changed"):
         await cluster.start(Rounding)
+
+
+async def test_an_earlier_state_names_the_sqlite_that_it_needs(
+    cluster: Cluster, tmp_path: Path, monkeypatch: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Rounding(Script):
+        @oarlock.command
+        def store(self, name: str) -> None:
+            self.db.execute("insert into notes values (?, date(2460000))", (name,))
+
+    monkeypatch.setattr("oarlock.library.member.snapshot_timing.PAUSE_SECONDS", PATIENCE)
+    replica = await cluster.start(Rounding)
+    for name in "ab":
+        await replica.submit(Rounding.store, name)
+    safeguards = replica._access._components.safeguards
+    await until(lambda: not safeguards._check._is_unrecorded)
+    await close_without_snapshot(replica)
+    recorded = Past(tmp_path / "a").recorded
+    first = next(each.index for each in Past(tmp_path / "a").entries() if b"notes" in each.data)
+    advice = f"use a Python with SQLite {sqlite3.sqlite_version}"
+    monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
+    monkeypatch.setattr("oarlock.sqlite.chance.Chance._native", lambda *_: "another day")
+    with pytest.raises(oarlock.IncompatibleCode, match=rf"in notes.*{advice}.*SQLite 3\.99\.0"):
+        await asyncio.to_thread(oarlock.replay, Rounding(), tmp_path / "a", until=max(recorded.states))
+    recorded.states.clear()
+    monkeypatch.setattr("oarlock.library.past.past.read_all_checksums", lambda *_: recorded)
+    await asyncio.to_thread(oarlock.replay, Rounding(), tmp_path / "a", until=first)
+    assert advice in caplog.text
 
 
 async def test_the_member_runs_on_with_the_old_tables_during_a_migration(cluster: Cluster) -> None:

@@ -162,7 +162,9 @@ class ReplayCheck:
         elif not self.needs_no_code:
             self._warn_of_other_python()
         elif (keeper := self._adapter.backend.keeper) and keeper.changed_at > self.equal_at:
-            warn_of_other_sqlite(self.equal_at + 1, index, self._adapter.backend.engine)
+            # Without code, this is a tool that computes the past, which no clean stop protects.
+            needed = engine_in(self.earlier_python) if self._code is None else ""
+            warn_of_other_sqlite(self.equal_at + 1, index, self._adapter.backend.engine, needed)
 
     @property
     def earlier_python(self) -> str:
@@ -292,12 +294,20 @@ class ReplayCheck:
         )
 
 
-def warn_of_other_sqlite(first: int, last: int, engine: str) -> None:
+def warn_of_other_sqlite(first: int, last: int, engine: str, needed: str = "") -> None:
+    advice = "Before you change SQLite, stop all members cleanly"
+    if needed:
+        advice = f"To get the values of that time, use a Python with {needed}"
     _log.warning(
         "the entries from index %d to %d were logged with another SQLite, and no checksum shows that %s "
-        "computes the same values from them. Before you change SQLite, stop all members cleanly",
-        *(first, last, engine),
+        "computes the same values from them. %s",
+        *(first, last, engine, advice),
     )
+
+
+def engine_in(python: str) -> str:
+    """Return the SQLite that `Code.python` names, or ""."""
+    return python.partition(" with ")[2]
 
 
 def state_sums(machine: MachineAdapter) -> StateSums:

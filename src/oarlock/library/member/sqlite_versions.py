@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.library.consistency.replay_check import warn_of_other_sqlite
+from oarlock.library.consistency.replay_check import engine_in, warn_of_other_sqlite
 from oarlock.library.versions.sender_checks import CodeReport
 from oarlock.monitoring.sqlite_findings import MIXED_SQLITE, STOP_ALL
 from oarlock.raft import NodeId
@@ -35,7 +35,7 @@ class SqliteVersions:
                 self._check_replay()
 
     def _receive(self, sender: NodeId, report: CodeReport) -> None:
-        self._engines[sender] = _engine_in(report.python)
+        self._engines[sender] = engine_in(report.python)
         if (mixture := self.mixture()) != self._logged:
             self._logged = mixture
             if mixture:
@@ -61,7 +61,7 @@ class SqliteVersions:
         After a crash, those are the ones that the member had not applied yet, or whose record was lost.
         """
         machine, backend, replay = self._machine, self._backend, self._machine.replay
-        earlier, judged = _engine_in(replay.earlier_python), machine.adapter.replaced_at
+        earlier, judged = engine_in(replay.earlier_python), machine.adapter.replaced_at
         if earlier:
             judged = max(judged, replay.last)
         if (earlier or backend.snapshot_engine or backend.engine) == backend.engine:
@@ -72,8 +72,3 @@ class SqliteVersions:
             and backend.keeper.changed_at > judged
         ):
             warn_of_other_sqlite(judged + 1, machine.applied_index, backend.engine)
-
-
-def _engine_in(python: str) -> str:
-    """Return the SQLite that `Code.python` names, or ""."""
-    return python.partition(" with ")[2]

@@ -24,7 +24,7 @@ from oarlock.library.backups import ReadOnlyFiles
 from oarlock.library.consistency.chance_in_commands import chance_warnings
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import RecordedChecksums, read_all_checksums
-from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
+from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck, engine_in
 from oarlock.library.past.dates import Dates
 from oarlock.library.versions.code_identity import Code
 from oarlock.library.versions.code_rules import ReplayDiffers
@@ -45,7 +45,6 @@ _log = logging.getLogger("oarlock.library")
 
 _BATCH_ENTRIES = 256
 NAME_THE_CLASS = "name the class that the member runs, as in --machine shop:Shop"
-_ADVICE = "To get the state of that time, use the code that the member ran then"
 
 
 class NeedsClass(UsageError):
@@ -159,7 +158,7 @@ class Past:
             rerun.run(index)
             rerun.confirm()
         except IncompatibleCode as error:
-            raise IncompatibleCode(f"{error}. {_ADVICE}") from None
+            raise IncompatibleCode(f"{error}. To get the state of that time, use {rerun.remedy()}") from None
         return rerun
 
     def rerun(self, adapter: MachineAdapter, start: int, until: int) -> Rerun:
@@ -338,6 +337,15 @@ class Rerun:
                 _log.warning(
                     "the state at index %d may differ from the member's%s: %s", index, self._instead(), each
                 )
+
+    def remedy(self) -> str:
+        """Name what could reproduce the entries that have had another effect."""
+        check, own = self._checked.replay, self._checked.adapter.backend.engine
+        codes = filter(None, self._recorded.codes_from(check.equal_at + 1))
+        others = [each for code in codes if (each := engine_in(code.python)) not in ("", own)]
+        if others and check.needs_no_code:
+            return f"a Python with {others[0]}, which the member ran then. This one has {own}"
+        return "the code that the member ran then"
 
     def _has_other_settings(self, earlier: Code) -> bool:
         code = self._checked.code
