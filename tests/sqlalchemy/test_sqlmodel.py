@@ -2,16 +2,21 @@
 
 import enum
 import random
+from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any
+from unittest.mock import Mock
 from uuid import UUID, uuid4
 
 import pytest
+from pydantic import RootModel
 from sqlmodel import JSON, Field, Relationship, Session, SQLModel, select
 
 import oarlock
 from oarlock import UsageError
+from oarlock.machine.encoding.type_tree import tree_of
+from oarlock.machine.values import conversions
 from oarlock.machine.values.results import Results
 from oarlock.machine.versions import encode_switch
 from oarlock.sim.machine_tests.values import values_of
@@ -131,6 +136,37 @@ def test_a_row_inside_another_value_loses_no_related_rows_in_silence(
         assert results.copy(wrap(boats=built)).boats["a"][0].crew == [Person(born=BORN)]
         with pytest.raises(UsageError, match=r"crew.*BoatWithCrew\.model_validate"):
             results.copy(wrap(boats={"a": [boat]}))
+
+
+@pytest.mark.parametrize("shape", ["list", "dict", "dataclass"])
+def test_a_row_inside_a_root_model_loses_no_related_rows_in_silence(shape: str) -> None:
+    class BoatWithCrew(SQLModel):
+        crew: list[Person] = Field(default=[])
+
+    @dataclass
+    class Berth:
+        boat: BoatWithCrew
+
+    boat = Boat(id=1, crew=[Rower(born=BORN)])
+    annotation, result = {
+        "list": (RootModel[list[BoatWithCrew]], [boat]),
+        "dict": (RootModel[dict[str, BoatWithCrew]], {"a": boat}),
+        "dataclass": (RootModel[list[Berth]], [{"boat": boat}]),
+    }[shape]
+    with pytest.raises(UsageError, match=r"crew.*BoatWithCrew\.model_validate"):
+        Results(annotation, "fleet").copy(result)
+
+
+def test_looking_for_related_rows_takes_no_annotation_apart_for_each_item(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Crew(SQLModel):
+        people: list[Person]
+
+    results, spy = Results(Crew, "crew"), Mock(wraps=tree_of)
+    monkeypatch.setattr(conversions, "tree_of", spy)
+    assert len(results.copy({"people": [{"born": BORN} for _ in range(100)]}).people) == 100
+    assert spy.call_count < 10
 
 
 def test_related_rows_that_a_table_dumps_itself_are_not_refused(monkeypatch: pytest.MonkeyPatch) -> None:

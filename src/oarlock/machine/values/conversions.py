@@ -8,8 +8,9 @@ goes back to the comparison.
 from __future__ import annotations
 
 import enum
+import sys
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, time
 from decimal import Decimal
 from typing import Any, NamedTuple
@@ -20,7 +21,7 @@ from oarlock.machine.encoding.graph import LEAF, OBJECT, Comparison, Difference,
 from oarlock.machine.encoding.pydantic_models import encode_value, is_model
 from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.records import Style, style_of
-from oarlock.machine.encoding.table_models import is_relationship
+from oarlock.machine.encoding.table_models import is_relationship, is_sqlmodel
 from oarlock.machine.encoding.tags import SEQUENCES, Tagger, alternative_for, is_encodable
 from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
 from oarlock.machine.values.rows import plain_row
@@ -226,6 +227,8 @@ class Conversions:
         what = f"{type(given).__name__} would become {name}"
         change = Change(place.path, what, f"pass {name}", is_replaced=True)
         fields = _fields_of(tree, given)
+        if _is_root_model(tree.cls):
+            yield from self._rows_inside(given, received, place)
         if fields is None and tree.is_model:
             self.built = True  # The model has parsed it, as a `RootModel` does.
             return
@@ -238,7 +241,8 @@ class Conversions:
             yield change._replace(advice=f"annotate it as {type(given).__name__}")
             return
         self.built |= not is_dict
-        yield from self._related_rows(tree, given, received, place)
+        names = (each for each, _ in tree.fields.values())
+        yield from self._related_rows(tree.cls, names, given, received, place)
         if not isinstance(given, dict | tuple | list):
             self.noted.append(change)
         arrived = tree.record.read(received)
@@ -253,28 +257,39 @@ class Conversions:
                 yield from self.unlisted(inner, value, arrived[key], below)
 
     def _rows_inside(self, given: Any, received: Any, place: Place) -> Iterator[Change]:
-        """Find the related rows that a field of a built model loses. The model may convert all else."""
-        if type(received) in ATOMS:
+        """Find the related rows that a field of a built model loses. The model may convert all else.
+
+        This runs for each item of a result, so it only follows the values: `tree_of` would be too slow.
+        """
+        cls = type(received)
+        if cls in ATOMS or "sqlmodel" not in sys.modules or (type(given) is cls and is_model(cls)):
             return
-        if is_model(type(received)) and type(given) is not type(received):
-            if (tree := tree_of(type(received))).kind is Kind.RECORD:
-                yield from self._related_rows(tree, given, received, place)
-                arrived = tree.record.read(received)
-                for key, value in (_fields_of(tree, given) or {}).items():
-                    yield from self._rows_inside(value, arrived.get(key), place.below(f".{key}"))
+        if isinstance(given, list | tuple) and isinstance(received, list | tuple):
+            for number, (value, copy) in enumerate(zip(given, received, strict=False)):
+                yield from self._rows_inside(value, copy, place.below(f"[{number}]"))
         elif isinstance(given, dict) and isinstance(received, dict):
             for key, value in given.items():
                 yield from self._rows_inside(value, received.get(key), place.below(f"[{key!r:.40}]"))
-        elif isinstance(given, list | tuple) and isinstance(received, list | tuple):
-            for number, (value, copy) in enumerate(zip(given, received, strict=False)):
-                yield from self._rows_inside(value, copy, place.below(f"[{number}]"))
+        elif _is_root_model(cls):
+            content = given.root if _is_root_model(type(given)) else given
+            yield from self._rows_inside(content, received.root, place)
+        elif style_of(cls):
+            fields, arrived = given if isinstance(given, dict) else attributes(given), attributes(received)
+            yield from self._related_rows(cls, arrived, given, received, place)
+            for name, copy in arrived.items():
+                if type(copy) not in ATOMS and name in fields:
+                    yield from self._rows_inside(fields[name], copy, place.below(f".{name}"))
 
-    def _related_rows(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
+    def _related_rows(
+        self, cls: type, names: Iterable[str], given: Any, received: Any, place: Place
+    ) -> Iterator[Change]:
         """Find the fields that get their defaults, because a SQLModel has them as relationships."""
+        if not is_sqlmodel(type(given)):
+            return
         filled = getattr(received, "model_fields_set", ())  # A serializer or a validator can do that.
-        for name, _ in tree.fields.values():
+        for name in names:
             if is_relationship(type(given), name) and name not in filled:
-                advice = f"build it with `{tree.cls.__name__}.model_validate(row)` while the session is open"
+                advice = f"build it with `{cls.__name__}.model_validate(row)` while the session is open"
                 change = Change(place.below(f".{name}").path, "the related rows would be lost", advice)
                 if name not in vars(given):  # There may be none, as for a new row.
                     self.noted.insert(0, change)
@@ -380,6 +395,10 @@ def _fields_of(tree: Tree, value: Any) -> dict[Any, Any] | None:
         return dict(zip(tree.fields, value[len(tree.record.own_tag or ()) // 2 :], strict=False))
     other = tree_of(type(value))
     return other.record.read(value) if other.kind is Kind.RECORD else None
+
+
+def _is_root_model(cls: type) -> bool:
+    return getattr(cls, "__pydantic_root_model__", False)
 
 
 def _has_factory(value: Any) -> bool:
