@@ -219,7 +219,8 @@ class Dispatcher:
         except CommandFailed as failure:
             sessions.leave(id_, serial, Outcome.of_error(FAILED, failure, called))
             if failure.__cause__ is not None:
-                causes.keep_for_retries(call, causes.as_data(failure.__cause__))
+                # Every member does this, and the exception may refer to the whole state.
+                causes.keep_for_retries(call, causes.as_data(failure.__cause__, is_brief=True))
             raise
         except UsageError as error:
             sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error, called))

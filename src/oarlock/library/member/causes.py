@@ -10,8 +10,8 @@ from oarlock.library.remote.failures import Failure
 _decode = msgpack_decoder(Failure).decode
 
 
-def encode_cause(error: BaseException) -> bytes:
-    return msgspec.msgpack.encode(Failure.of(error))
+def encode_cause(error: BaseException, is_brief: bool) -> bytes:
+    return msgspec.msgpack.encode(Failure.of(error, is_brief=is_brief))
 
 
 def decode_cause(data: bytes) -> BaseException:

@@ -31,6 +31,7 @@ from oarlock.machine.error_texts import add_missing_code
 _TEXT_MAX = 10_000
 """The maximum length of a transmitted text, in characters. Longer texts are truncated."""
 _INTEGER_MAX = 1 << 63
+_SCALARS = (int, float, type(None), str, bytes)
 
 FindClass = Callable[[str, str], Any]
 """Looks up a class by module name and qualified name, and returns it or None."""
@@ -85,8 +86,12 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
     """By position or name: the exact arguments and attributes that have become text. 0.3 ignores them."""
 
     @classmethod
-    def of(cls, error: BaseException) -> Failure:
-        """Describe an exception."""
+    def of(cls, error: BaseException, *, is_brief: bool = False) -> Failure:
+        """Describe an exception.
+
+        Args:
+            is_brief: Whether a value that is no data, or too large, only gets the name of its class.
+        """
         if type(error) is ResultTooLarge:
             base = with_code(errors.OarlockError(*error.args), error.code)
             return replace(cls.of(base), subclass=type(error).__name__)
@@ -95,13 +100,20 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
         module = pinned_module(type(error))
         if module and isinstance(error, errors.OarlockError):
             attributes["code"] = error.code  # Even that of its class, so that the client ignores the text.
+        data = _data([*enumerate(error.args), *attributes.items()])
+
+        def plain(key: str | int, value: object) -> Any:
+            if is_brief and key not in data and not isinstance(value, _SCALARS):
+                return f"<{type(value).__name__}>"
+            return _plain(value)
+
         return cls(
             module or module_of(type(error)),
             type(error).__qualname__,
-            [_plain(each) for each in error.args],
-            {name: _plain(value) for name, value in attributes.items()},
-            None if cause is None else cls.of(cause),
-            data=_data([*enumerate(error.args), *attributes.items()]),
+            [plain(*each) for each in enumerate(error.args)],
+            {name: plain(name, value) for name, value in attributes.items()},
+            None if cause is None else cls.of(cause, is_brief=is_brief),
+            data=data,
         )
 
     def for_0_3(self) -> Failure:  # compat-client: 0.3

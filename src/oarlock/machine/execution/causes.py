@@ -27,7 +27,7 @@ class Causes:
     """
 
     def __init__(self) -> None:
-        self.encode: Callable[[BaseException], bytes] = lambda error: b""
+        self.encode: Callable[[BaseException, bool], bytes] = lambda error, is_brief: b""
         self.decode: Callable[[bytes], BaseException | None] = lambda data: None
         self._originals: dict[Failed, deque[BaseException]] = {}
         """The exceptions of this leader's latest batch, which its own callers get with their tracebacks."""
@@ -44,11 +44,15 @@ class Causes:
         self._originals.setdefault(failed, deque()).append(error)
         return failed
 
-    def as_data(self, error: BaseException) -> bytes:
-        """Encode an exception, or return b"" if that fails, or if it is too large."""
+    def as_data(self, error: BaseException, *, is_brief: bool = False) -> bytes:
+        """Encode an exception, or return b"" if that fails, or if it is too large.
+
+        Args:
+            is_brief: Whether to do without the text of large values, which can take any time to compute.
+        """
         cause = b""
         with suppress(Exception):  # The application's classes can raise anything.
-            cause = self.encode(error)
+            cause = self.encode(error, is_brief)
         return cause if len(cause) <= _CAUSE_BYTES_MAX else b""
 
     def keep_for_retries(self, call: Call, cause: bytes, place: str = "") -> None:
