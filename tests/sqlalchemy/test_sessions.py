@@ -333,14 +333,15 @@ def test_a_write_through_another_engine_in_autocommit_mode_gets_a_warning(write:
     other.dispose()
 
 
-def test_a_commit_through_another_engine_gets_no_warning_if_it_has_only_read(caplog: Any) -> None:
+@pytest.mark.parametrize("read", [sa.select(Account), sa.select(sa.select(Account).cte())])
+def test_a_commit_through_another_engine_gets_no_warning_if_it_has_only_read(read: Any, caplog: Any) -> None:
     Base.metadata.create_all(other := sa.create_engine("sqlite://"))
 
     class Bank(bank_with(), version=2):
         @oarlock.command
         def stray(self, writes: bool) -> None:
             with other.begin() as connection:
-                connection.execute(sa.delete(Account) if writes else sa.select(Account)).close()
+                connection.execute(sa.delete(Account) if writes else read).close()
 
     for writes in (False, True):
         Bank().stray(writes)

@@ -21,6 +21,7 @@ from oarlock.sqlite.machine import SqliteMachine, behind
 _log = logging.getLogger("oarlock.library")
 
 _READ = re.compile(r"\s*select\b", re.IGNORECASE)
+_WITH = re.compile(r"\s*with\b", re.IGNORECASE)
 _WRITE = re.compile(r"\b(insert|update|delete|replace|merge)\b", re.IGNORECASE)
 _watched: WeakSet[Connection] = WeakSet()
 
@@ -36,7 +37,7 @@ def _on_statement(cursor: Any, sql: str, *others: Any) -> None:
     context = others[-1]
     if context is None or context.dialect.driver == DRIVER or running_call() is None:
         return
-    if _READ.match(sql):
+    if _READ.match(sql) or (_WITH.match(sql) and not _WRITE.search(sql)):
         return
     connection = context.root_connection
     # A write in autocommit mode needs no commit. No public method reports that mode without a statement.
