@@ -214,6 +214,30 @@ async def test_stops_keep_the_way_back_of_a_large_database_until_the_next_snapsh
     await until(lambda: len([*(tmp_path / "a" / "wal").glob("*.log")]) == 1)
 
 
+async def start_large(cluster: Cluster) -> tuple[Any, int]:
+    """Return a member whose next stop holds a snapshot, and the index of that snapshot."""
+    replica = await cluster.start(Diary)
+    await replica.upgrade()
+    await replica.submit(Diary.fill, 8_000_000)
+    base = await replica.snapshot()
+    await replica.submit(Diary.pay, 1)
+    return replica, base
+
+
+def held_in(data_dir: Path) -> list[int]:
+    return [each.last_index for each in archived_files(RealFiles(), data_dir) if each.is_held]
+
+
+async def test_a_stop_holds_a_snapshot_that_a_follower_has_just_fetched(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
+    replica, base = await start_large(cluster)
+    replica._access.running()._snapshots.open(base).close()
+    await replica.close()
+    assert held_in(tmp_path / "a") == [base]
+
+
 @pytest.mark.parametrize("machine", [None, "tests.sqlite.members:IndexedBank", f"{__name__}:OtherResult"])
 def test_the_list_has_the_outcomes_of_the_leader(data: Path, machine: str | None, capsys: Any) -> None:
     past = MemberPast(data, machine)

@@ -528,14 +528,17 @@ class SnapshotWriter:
     async def _prune(self, storage: SnapshotStorage) -> None:
         """Delete the snapshots that neither this member nor a follower needs."""
         offers = [progress.snapshot_transfer.offered for progress in self.raft.progress.values()]
-        wanted = [offered.snapshot.index for offered in offers if offered is not None and not self.is_hurried]
+        wanted = [offered.snapshot.index for offered in offers if offered is not None]
+        wanted += self._served.indexes()
+        if self.is_hurried:
+            wanted.clear()  # No follower can fetch from a stopping member.
         if self.raft.snapshots.fetching is not None:
             wanted.append(self.raft.snapshots.fetching.snapshot.index)
         if self.newest is not None:
             # The storage may have a newer one, which was received but not installed.
             wanted.append(self.newest.snapshot.index)
         try:
-            await self.host.in_thread(storage.keep, [*wanted, *self._served.indexes()])
+            await self.host.in_thread(storage.keep, wanted)
         except StorageError as error:
             _log.warning("cannot delete old snapshots: %s", error)
 
