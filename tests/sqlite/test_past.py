@@ -24,6 +24,7 @@ from oarlock.machine.levels import Since
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import RealFiles
 from oarlock.storage.archive import archived_files
+from oarlock.storage.files import DiskUsage
 from oarlock.sync import Replica
 from tests.polling import PATIENCE, until
 from tests.sqlite.cluster import Cluster, close_without_snapshot
@@ -236,6 +237,22 @@ async def test_a_stop_holds_a_snapshot_that_a_follower_has_just_fetched(
     replica._access.running()._snapshots.open(base).close()
     await replica.close()
     assert held_in(tmp_path / "a") == [base]
+
+
+async def test_a_held_snapshot_makes_way_for_the_checksums(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def space(_: RealFiles, path: Path) -> DiskUsage:
+        return DiskUsage(1 << 30, 12_000_000 if held_in(tmp_path / "a") else 1 << 29)
+
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
+    replica, base = await start_large(cluster)
+    await replica.close()
+    assert held_in(tmp_path / "a") == [base]
+    replica = await cluster.start(Diary)
+    monkeypatch.setattr(RealFiles, "space", space)
+    await replica.submit(Diary.pay, 1)
+    await until(lambda: not held_in(tmp_path / "a"))
 
 
 @pytest.mark.parametrize("machine", [None, "tests.sqlite.members:IndexedBank", f"{__name__}:OtherResult"])

@@ -249,6 +249,12 @@ class Archive:
             if needed <= self._files.space(self._data_dir).free + self.size:
                 self.trim(needed)
 
+    def yield_held(self, needed: int) -> None:
+        """Make way for a temporary file that does not fit beside the held snapshot. Blocks."""
+        with suppress(OSError):
+            if self.held and needed > self._files.space(self._data_dir).free:
+                self.trim_if_enough(needed)
+
     def clear(self) -> bool:
         """Delete everything, because a write has found the disk full. Return whether that has freed space."""
         with self._lock:

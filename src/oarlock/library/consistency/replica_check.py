@@ -475,6 +475,9 @@ class ReplicaCheck:
 
     def _sum(self, capture: Checkable) -> StateSums:
         """Return the checksums of a captured state, in a worker thread."""
+        if (archive := self._checked.archive) is not None:
+            # A held snapshot never expires, so it could prevent every comparison of a database.
+            archive.yield_held(getattr(capture, "disk_bytes", 0))
         sums: StateSums = {}
         began, steps = self._cpu_time(), capture.add_checksums(sums)
         try:
