@@ -119,7 +119,9 @@ class Sessions:
             if not (before.pending or before.is_spoiled):
                 if pending or use.writes != before.writes:
                     _discard_changes(session)
-            elif use.commits == before.commits and session.get_transaction() is not before.transaction:
+            elif (
+                before.transaction not in (None, session.get_transaction()) and use.commits == before.commits
+            ):
                 # The program itself has dropped the caller's changes, as it would on any database.
                 kept_objects.warn_once(_ROLLED_BACK)
                 _discard_changes(session)

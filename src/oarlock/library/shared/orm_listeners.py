@@ -73,7 +73,8 @@ def _listener_names() -> list[str]:
         if key[1] in _EVENTS:
             for reference in collections.copy().values():
                 function = _unwrapped(reference())
-                if hasattr(function, "__qualname__") and not _is_from(function, "sqlalchemy", "oarlock"):
+                is_named = hasattr(function, "__module__") and hasattr(function, "__qualname__")
+                if is_named and not _is_from(function, "sqlalchemy", "oarlock"):
                     names.add(f"{module_of(function)}.{function.__qualname__} on {key[1]}")
     return sorted(names)
 
