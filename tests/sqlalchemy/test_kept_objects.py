@@ -60,9 +60,9 @@ def test_objects_that_only_a_cycle_or_a_traceback_keeps_get_no_warning(caplog):
         )
 
         @oarlock.command
-        def grow(self, fails: bool) -> int:
+        def grow(self, key: int, fails: bool) -> int:
             session.bind = engine(self)
-            session.add(root := Node(children=[Node(), Node()]))
+            session.add(root := Node(id=key, children=[Node(id=key + 1)]))
             session.commit()
             root.itself = root
             if fails:
@@ -71,8 +71,8 @@ def test_objects_that_only_a_cycle_or_a_traceback_keeps_get_no_warning(caplog):
 
     leader = Leader(Tree())
     with pytest.raises(oarlock.CommandFailed) as failure:
-        leader.submit(Tree.grow, True)
-    assert [leader.submit(Tree.grow, False) for _ in range(3)] == [1, 4, 7]
+        leader.submit(Tree.grow, 0, True)
+    assert [leader.submit(Tree.grow, key, False) for key in (2, 4, 6)] == [2, 4, 6]
     assert isinstance(failure.value.__cause__, LookupError)
     assert "is kept" not in caplog.text
 
