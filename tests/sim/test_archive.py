@@ -37,7 +37,9 @@ PLAN = Plan(
     ),
 )
 BUGS = {
-    "but may keep": Mutation("no_budget", "", Archive._limit, "min(self._bytes_max, room // 2)", "room // 2"),
+    "but may keep": Mutation(
+        "no_budget", "", Archive._trim, "min(self._bytes_max, share - held)", "share - held"
+    ),
     "waits for disk space": Mutation(
         "no_yield", "", DiskSpace.clear_archive, "self.archive.clear()", "False"
     ),
