@@ -23,7 +23,7 @@ from oarlock.rpc.etcd_pb import auth_pb2, lock_pb2, rpc_pb2
 from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.api import Gateway
 from oarlock.server.api.access.authenticator import Authenticator
-from oarlock.server.api.access.jwt_tokens import JwtTokens
+from oarlock.server.api.access.jwt_tokens import JwtTokens, key_for
 from oarlock.server.kv.auth.permissions import Auth, Caller
 from oarlock.server.kv.commands import AUTH_ENABLE, GRANT_TOKEN, GrantToken, sign
 from oarlock.server.kv.commands import PUT as PUT_COMMAND
@@ -323,20 +323,20 @@ async def test_a_signed_token_gives_access_until_users_or_roles_change(
     private, _ = key_files(tmp_path, key)
     member = await guarded(tokens=f"jwt,sign-method=ES256,priv-key={private},ttl=1h30m")
     token = await member.log_in()
-    claims = jwt.decode(token, key.public_key(), ["ES256"])
+    claims = jwt.decode(token, key_for("ES256", key.public_key()), ["ES256"])
     assert claims["username"] == "ann"
     assert claims["exp"] - time.time() == pytest.approx(5400, abs=60)
     await member.call(*PUT, token)
 
     def forged(**changes: Any) -> str:
-        return jwt.encode({**claims, **changes}, key, "ES256")
+        return jwt.encode({**claims, **changes}, key_for("ES256", key), "ES256")
 
     await member.call(*PUT, forged(aud="somebody"))
     assert await member.refusal(*PUT, forged(exp=1)) == INVALID_TOKEN
     assert await member.refusal(*PUT, forged(username=7)) == INVALID_TOKEN
     assert await member.refusal(*PUT, forged(revision="x")) == INVALID_TOKEN
     assert await member.refusal(*PUT, jwt.encode(claims, None, "none")) == INVALID_TOKEN
-    stranger = ec.generate_private_key(ec.SECP256R1())
+    stranger = key_for("ES256", ec.generate_private_key(ec.SECP256R1()))
     assert await member.refusal(*PUT, jwt.encode(claims, stranger, "ES256")) == INVALID_TOKEN
 
     await member.call("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="b"), await member.log_in("root"))
@@ -352,10 +352,17 @@ async def test_a_member_with_only_the_public_key_verifies_tokens_but_creates_non
     _, public = key_files(tmp_path, key)
     member = await guarded(tokens=f"jwt,sign-method=PS256,pub-key={public}")
     claims = {"username": "ann", "revision": member.member.store.auth.revision}
-    await member.call(*PUT, jwt.encode(claims, key, "PS256"))
+    await member.call(*PUT, jwt.encode(claims, key_for("PS256", key), "PS256"))
     log_in = rpc_pb2.AuthenticateRequest(name="ann", password=SECRET)
     code, text = await member.refusal("Auth/Authenticate", log_in)
     assert (code, "verify-only" in text) == (StatusCode.UNKNOWN, True)
+
+
+async def test_a_secret_signs_tokens_with_its_exact_bytes(guarded: GuardedMember, tmp_path: Path) -> None:
+    (tmp_path / "secret").write_bytes(secret := bytes(range(64)) + b"\n")
+    member = await guarded(tokens=f"jwt,sign-method=HS256,priv-key={tmp_path}/secret")
+    await member.call(*PUT, token := await member.log_in())
+    assert jwt.decode(token, key_for("HS256", secret), ["HS256"])["username"] == "ann"
 
 
 def test_a_key_file_may_be_utf_16_with_windows_line_ends(tmp_path: Path) -> None:

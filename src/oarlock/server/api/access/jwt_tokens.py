@@ -70,7 +70,7 @@ class JwtTokens:
         if self._private is None:
             raise RpcError(*VERIFY_ONLY)
         claims = {"username": user, "revision": revision, "exp": int(time.time() + self._lifetime)}
-        return jwt.encode(claims, self._private, self._method)
+        return jwt.encode(claims, key_for(self._method, self._private), self._method)
 
     def caller(self, token: str, auth: Auth) -> Caller:
         try:
@@ -84,11 +84,18 @@ class JwtTokens:
     def _verified(self, token: str) -> _Claims:
         """Verify a token's signature and return its claims, without checking its expiry."""
         checks = {"verify_exp": False, "verify_aud": False, "verify_sub": False, "verify_jti": False}
-        claims = jwt.decode(token, self._public, [self._method], options=checks)  # type: ignore[arg-type]
+        key = key_for(self._method, self._public)
+        claims = jwt.decode(token, key, [self._method], options=checks)  # type: ignore[arg-type]
         user, revision = claims["username"], claims["revision"]
         if not isinstance(user, str):
             raise TypeError("the user name is not a string")
         return _Claims(user, int(revision), float(claims.get("exp", "inf")))
+
+
+def key_for(method: str, key: Any) -> Any:
+    """Return a key in the form that PyJWT takes. Since 2.16, it wants one that is bound to its method."""
+    bound = getattr(jwt, "Key", None)
+    return key if bound is None else bound.load(key, method)
 
 
 def _parse(options: str) -> dict[str, str]:
