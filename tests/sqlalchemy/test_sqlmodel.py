@@ -2,6 +2,7 @@
 
 import enum
 import random
+from collections import defaultdict
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -138,7 +139,7 @@ def test_a_row_inside_another_value_loses_no_related_rows_in_silence(
             results.copy(wrap(boats={"a": [boat]}))
 
 
-@pytest.mark.parametrize("shape", ["list", "dict", "dataclass"])
+@pytest.mark.parametrize("shape", ["list", "dict", "defaultdict", "dataclass"])
 def test_a_row_inside_a_root_model_loses_no_related_rows_in_silence(shape: str) -> None:
     class BoatWithCrew(SQLModel):
         crew: list[Person] = Field(default=[])
@@ -151,6 +152,7 @@ def test_a_row_inside_a_root_model_loses_no_related_rows_in_silence(shape: str) 
     annotation, result = {
         "list": (RootModel[list[BoatWithCrew]], [boat]),
         "dict": (RootModel[dict[str, BoatWithCrew]], {"a": boat}),
+        "defaultdict": (RootModel[dict[str, list[BoatWithCrew]]], defaultdict(list, a=[boat])),
         "dataclass": (RootModel[list[Berth]], [{"boat": boat}]),
     }[shape]
     with pytest.raises(UsageError, match=r"crew.*BoatWithCrew\.model_validate"):

@@ -8,7 +8,6 @@ goes back to the comparison.
 from __future__ import annotations
 
 import enum
-import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, time
@@ -262,7 +261,7 @@ class Conversions:
         This runs for each item of a result, so it only follows the values: `tree_of` would be too slow.
         """
         cls = type(received)
-        if cls in ATOMS or "sqlmodel" not in sys.modules or (type(given) is cls and is_model(cls)):
+        if cls in ATOMS or (type(given) is cls and is_model(cls)) or not _has_objects(given):
             return
         if isinstance(given, list | tuple) and isinstance(received, list | tuple):
             for number, (value, copy) in enumerate(zip(given, received, strict=False)):
@@ -395,6 +394,15 @@ def _fields_of(tree: Tree, value: Any) -> dict[Any, Any] | None:
         return dict(zip(tree.fields, value[len(tree.record.own_tag or ()) // 2 :], strict=False))
     other = tree_of(type(value))
     return other.record.read(value) if other.kind is Kind.RECORD else None
+
+
+def _has_objects(value: Any) -> bool:
+    """Whether a value is more than containers of scalars, so that it may have a row."""
+    if type(value) in ATOMS:
+        return False
+    if isinstance(value, dict | list | tuple):
+        return any(map(_has_objects, value.values() if isinstance(value, dict) else value))
+    return hasattr(value, "__dict__") or style_of(type(value)) is not None
 
 
 def _is_root_model(cls: type) -> bool:
