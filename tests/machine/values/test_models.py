@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any
@@ -201,3 +202,51 @@ def test_a_result_that_cannot_be_compared_as_a_whole_is_compared_by_its_fields()
 def test_a_type_that_needs_a_model_is_refused_with_the_annotation_to_use(annotation: Any, value: Any) -> None:
     with pytest.raises(Rejected, match=f"into a model, or annotate it as {type(value).__name__}$"):
         Gate(annotation, Boundary.ARGUMENT, "value").pass_(value)
+
+
+@dataclass
+class Stop:
+    number: int
+
+
+@dataclass
+class Route:
+    stops: list[Stop]
+
+    def __post_init__(self) -> None:
+        for stop, following in zip(self.stops, [*self.stops[1:], None], strict=True):
+            stop.route, stop.following = self, following
+
+
+class Timetable(BaseModel):
+    routes: list[Route]
+
+
+def test_a_record_inside_a_built_model_may_link_its_items() -> None:
+    route = Route([Stop(number) for number in range(2000)])
+    assert Results(Timetable, "timetable").copy({"routes": [route]}) == Timetable(routes=[route])
+
+
+class Leaf(BaseModel):
+    branch: Any = Field(default=None, exclude=True)
+
+
+class Branch(BaseModel):
+    leaves: list[Leaf]
+
+    def model_post_init(self, context: Any) -> None:
+        for leaf in self.leaves:
+            leaf.branch = self
+
+
+class ShownLeaf(Leaf):
+    pass
+
+
+class ShownBranch(Branch):
+    leaves: list[ShownLeaf]
+
+
+def test_a_model_inside_a_built_model_may_refer_back_to_its_parent() -> None:
+    [branch] = Results(pydantic.RootModel[list[ShownBranch]], "all").copy([Branch(leaves=[Leaf()])]).root
+    assert branch.leaves[0].branch is branch

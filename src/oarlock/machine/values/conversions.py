@@ -87,6 +87,9 @@ class Conversions:
         self._is_lossy, self._other_models, self._only_fields = is_lossy, other_models, only_fields
         self.noted: list[Change] = []
         self.built = False
+        self._field_names: dict[type, frozenset[str]] = {}
+        self._searched: dict[int, Any] = {}
+        """The records that were searched for related rows, by `id`. A field may refer back to its parent."""
 
     def unlisted(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         if type(given) in ATOMS and type(given) is type(received) and given == received:
@@ -272,12 +275,22 @@ class Conversions:
         elif _is_root_model(cls):
             content = given.root if _is_root_model(type(given)) else given
             yield from self._rows_inside(content, received.root, place)
-        elif style_of(cls):
-            fields, arrived = given if isinstance(given, dict) else attributes(given), attributes(received)
+        elif style_of(cls) and id(received) not in self._searched:
+            self._searched[id(received)] = received
+            fields = given if isinstance(given, dict) else attributes(given)
+            arrived = self._declared_attributes(received)
             yield from self._related_rows(cls, arrived, given, received, place)
             for name, copy in arrived.items():
                 if type(copy) not in ATOMS and name in fields:
                     yield from self._rows_inside(fields[name], copy, place.below(f".{name}"))
+
+    def _declared_attributes(self, record: Any) -> dict[str, Any]:
+        """Omit what the record's own code has added, such as a link to its neighbor."""
+        cls = type(record)
+        if cls not in self._field_names:
+            tree = tree_of(cls)
+            self._field_names[cls] = tree.record.names if tree.kind is Kind.RECORD else frozenset()
+        return {name: each for name, each in attributes(record).items() if name in self._field_names[cls]}
 
     def _related_rows(
         self, cls: type, names: Iterable[str], given: Any, received: Any, place: Place
@@ -398,7 +411,7 @@ def _fields_of(tree: Tree, value: Any) -> dict[Any, Any] | None:
 
 def _has_objects(value: Any) -> bool:
     """Whether a value is more than containers of scalars, so that it may have a row."""
-    if type(value) in ATOMS:
+    if type(value) in ATOMS or isinstance(value, enum.Enum):
         return False
     if isinstance(value, dict | list | tuple):
         return any(map(_has_objects, value.values() if isinstance(value, dict) else value))
