@@ -1,13 +1,17 @@
 """An object that outlives its call does not go wrong in silence."""
 
+import gc
+from unittest.mock import Mock
+
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, relationship
+from sqlmodel import SQLModel
 
 import oarlock
-from oarlock.sqlalchemy import engine
+from oarlock.sqlalchemy import engine, kept_objects
 from tests.sqlalchemy.bank import Account, Teller, bank_with, held
-from tests.sqlalchemy.test_sqlmodel import Boat
+from tests.sqlalchemy.test_sqlmodel import BORN, Boat, Rower
 from tests.sqlite.members import Leader
 
 
@@ -39,6 +43,25 @@ def test_a_kept_object_that_the_program_does_not_expect_to_expire_gets_one_warni
         teller.run(["look", "ann"], ["commit"])
     assert isinstance(held[0], Account)
     assert caplog.text.count("Account is kept beyond its command") == (0 if expires else 1)
+
+
+def test_one_collection_serves_all_kept_models(caplog, monkeypatch):
+    monkeypatch.setattr(kept_objects, "gc", spy := Mock(wraps=gc))
+    session, kept = Session(expire_on_commit=False), [Boat(id=1), Rower(born=BORN)]
+
+    class Yard(oarlock.SqliteMachine):
+        @oarlock.command
+        def keep(self) -> None:
+            session.bind = engine(self)
+            SQLModel.metadata.create_all(session.bind, [Boat.__table__, Rower.__table__])
+            session.add_all(kept)
+            session.commit()
+
+    leader = Leader(Yard())
+    for _ in range(4):
+        leader.submit(Yard.keep)
+    assert [caplog.text.count(f"a {name} is kept") for name in ("Boat", "Rower")] == [1, 1]
+    assert spy.collect.call_count == 1
 
 
 def test_objects_that_only_a_cycle_or_a_traceback_keeps_get_no_warning(caplog):

@@ -88,21 +88,25 @@ def warn_of_expired(session: Session, has_failed: bool) -> None:
     """
     if session.expire_on_commit:
         return
+    suspects = []
     for state in session.identity_map.all_states():
         if has_failed:
             _left_by_success.setdefault(state, False)
         elif not _left_by_success.get(state):
             _left_by_success.setdefault(state, True)
-        elif state.class_ not in _examined and _survives_a_collection(state):
-            warn_once(
-                f"a {state.class_.__name__} is kept beyond its command, and expires in spite of "
-                "`expire_on_commit=False`. A query that reads it can make commands fail, and SQLModel's "
-                "`model_dump` omits its fields: keep plain values instead"
-            )
+        elif state.class_ not in _examined:
+            suspects.append(state)
+    for state in _surviving_a_collection(suspects):
+        warn_once(
+            f"a {state.class_.__name__} is kept beyond its command, and expires in spite of "
+            "`expire_on_commit=False`. A query that reads it can make commands fail, and SQLModel's "
+            "`model_dump` omits its fields: keep plain values instead"
+        )
 
 
-def _survives_a_collection(state: InstanceState[Any]) -> bool:
+def _surviving_a_collection(states: list[InstanceState[Any]]) -> list[InstanceState[Any]]:
     """A caught exception keeps an object in a cycle, too. Collecting is slow, so each model gets one try."""
-    _examined.add(state.class_)
-    gc.collect()
-    return state.obj() is not None
+    if states:
+        _examined.update(each.class_ for each in states)
+        gc.collect()
+    return [each for each in states if each.obj() is not None]
