@@ -37,6 +37,10 @@ def warnings_for(set_up, caplog):
         (lambda raw: raw.execute("pragma case_sensitive_like = on"), "case_sensitive_like"),
         (lambda raw: raw.execute("pragma recursive_triggers = on"), "recursive_triggers"),
         (lambda raw: raw.create_function("lower", 1, str.lower), "the function lower"),
+        (
+            lambda raw: raw.create_function("like", 2, lambda one, other: one.lower() == other.lower()),
+            "the function like",
+        ),
         (lambda raw: raw.create_collation("german", lambda one, other: 0), "the collation german"),
         (lambda raw: raw.execute("attach ':memory:' as old"), "the attached database old"),
     ],

@@ -16,8 +16,9 @@ from sqlalchemy import Engine
 _log = logging.getLogger("oarlock.library")
 
 _SETTINGS = (
-    # `case_sensitive_like` replaces the function `like`, and has a row of its own.
-    "select 'the function ' || name from pragma_function_list where not builtin and name != 'like'",
+    # `case_sensitive_like` also replaces the function `like`, but not with one that knows Unicode.
+    "select 'the function ' || name from pragma_function_list where not builtin"
+    " and (name != 'like' or 'ä' like 'Ä')",
     "select 'the collation ' || name from pragma_collation_list",
     "select 'the attached database ' || name from pragma_database_list where seq > 1",
     "select 'case_sensitive_like' where 'a' not like 'A'",
