@@ -86,6 +86,8 @@ fcntl mmap shutil tempfile glob time datetime secrets uuid sys platform uvloop l
 """
 IMPURE_MODULES = frozenset(_IMPURE.split())
 IMPURE_CALLS = frozenset({"open", "input", "print", "exec", "eval", "compile", "__import__", "id", "hash"})
+MAY_CALL_ID = frozenset({"machine/values/conversions.py"})
+"""Modules that are pure, except that they recognize by `id()` the objects that a walk has visited."""
 NEVER = frozenset({"pickle", "marshal", "shelve", "dill", "cloudpickle"})
 """Modules that are forbidden everywhere, because they can run code from bytes."""
 
@@ -165,7 +167,7 @@ def test_every_package_has_a_row_in_the_layer_table() -> None:
 
 def test_the_core_and_the_state_machines_are_pure() -> None:
     assert {"raft", "wire", "machine", "batteries", "linearizability", "rpc/http2"} <= set(PURE)
-    assert all((SOURCE / name).is_file() for name in (*PURE_FILES, *IMPURE_FILES))
+    assert all((SOURCE / name).is_file() for name in (*PURE_FILES, *IMPURE_FILES, *MAY_CALL_ID))
 
 
 def test_the_layer_table_has_no_cycles() -> None:
@@ -282,9 +284,10 @@ def test_pure_modules_take_randomness_as_an_argument(path: Path) -> None:
 @holds_for_each(PURE_PATHS)
 def test_pure_modules_call_nothing_impure(path: Path) -> None:
     """They use no files and no console. `id()` and `hash()` differ between two equal runs."""
+    forbidden = IMPURE_CALLS - {"id"} if label(path) in MAY_CALL_ID else IMPURE_CALLS
     for node in nodes(path):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
-            assert node.func.id not in IMPURE_CALLS, f"{label(path)}:{node.lineno} calls {node.func.id}()"
+            assert node.func.id not in forbidden, f"{label(path)}:{node.lineno} calls {node.func.id}()"
 
 
 @holds_for_each(PURE_PATHS)
