@@ -6,8 +6,13 @@ log a batch that nobody commits until after the restart.
 
 So a stopping member tells the others. The leader then logs no statements until that member knows of all
 commits and has left, which takes about a round trip. It logs none afterwards either, unless a quorum remains.
-The calls wait in the `Sequencer` as usual. Raft's safety does not depend on any of this, and each wait ends
-by itself.
+The calls wait in the `Sequencer` as usual.
+
+If all members stop at once, the leadership changes meanwhile, and a new leader knows of earlier commits only
+when it has committed an entry itself. So a follower stays for that, a candidate for its election, and a
+leader until it has told its followers.
+
+Raft's safety does not depend on any of this, and each wait ends by itself.
 """
 
 from __future__ import annotations
@@ -22,7 +27,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.execution.on_leader.entries import EXECUTED_PREFIX
-from oarlock.raft import Index, NodeId, Raft
+from oarlock.raft import Index, NodeId, Raft, Role
 from oarlock.raft.leader_state import LeaderState
 from oarlock.raft.quorum import VoteResult, vote_result
 from oarlock.raft.types import NOBODY, EntryKind, Term
@@ -136,7 +141,7 @@ class Drain:
                     leading.awaited_by(peer, raft.log.last_index)
                 self._host.wake()
             await asyncio.sleep(_POLL_SECONDS)
-            if self._knows_commits():
+            if self._may_leave():
                 break
         self._tell_others(Left())
 
@@ -144,16 +149,31 @@ class Drain:
         lag = 0 if self._log_end is None else self._log_end.index - self._raft.log.last_index
         return lag > _LAG_ENTRIES_MAX or self._raft.snapshots.fetching is not None
 
-    def _knows_commits(self) -> bool:
+    def _may_leave(self) -> bool:
+        """Whether this member knows of all commits, and no other one needs it to learn of them."""
         raft, end = self._raft, self._log_end
         if self._has_statements(raft.commit_index, raft.log.last_index):
             return False
-        if raft.leader_id in (NOBODY, raft.id):
-            return True
-        if end is not None and end.term == raft.term:
-            return raft.log.last_index >= end.index
+        if raft.leading is not None:
+            return self._has_told_followers(raft.leading)
+        if raft.leader_id == NOBODY:
+            return raft.role is not Role.CANDIDATE
         has_left_at = self._left_at.get(raft.leader_id)
-        return has_left_at is not None and raft.timer.contact_at <= has_left_at
+        if has_left_at is not None and raft.timer.contact_at <= has_left_at:
+            return True
+        if end is None or end.term != raft.term:
+            return False
+        return raft.log.last_index >= end.index and raft.log.term_at(raft.commit_index) == raft.term
+
+    def _has_told_followers(self, leading: LeaderState) -> bool:
+        """Whether each follower that is still there has the committed entries, and was sent their commit."""
+        raft = self._raft
+        recently = self._host.clock() - raft.config.election_timeout
+        return all(
+            min(progress.match_index, progress.commit_sent) >= raft.commit_index
+            for peer, progress in leading.progress.items()
+            if self._left_at.get(peer, recently) <= recently < progress.active_at
+        )
 
     async def apply_commits(self, is_sound: Callable[[], bool]) -> None:
         """Wait until the statements that are committed have been applied."""
