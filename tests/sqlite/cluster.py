@@ -17,7 +17,7 @@ class Cluster:
     def __init__(self, directory: Path, stack: AsyncExitStack) -> None:
         self._directory, self._stack = directory, stack
         ports = stack.enter_context(closing(PortReservation()))
-        self.urls = {name: f"http://{HOST}:{ports.take()}" for name in ("a", "b", "c", "clients")}
+        self.urls = {name: f"http://{HOST}:{ports.take()}" for name in (*"abcde", "clients")}
 
     async def start(self, cls: Any, name: str = "a", members: str = "a", **options: Any) -> Any:
         peers = {each: self.urls[each] for each in members}

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from oarlock.sqlite.writer import Writer
-from tests.polling import until
+from tests.polling import until, until_started
 from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Bank
 
@@ -38,14 +38,27 @@ async def close_after(replica: Any, seconds: float) -> None:
     await replica.close()
 
 
-@pytest.mark.parametrize("pauses", [(0, 0, 0), (0.01, 0, 0), (0, 0.04, 0.04)], ids=str)
-@pytest.mark.parametrize("delays", list(product([0, 0.03], [0, 0.004], [0, 0.004])), ids=str)
+async def start_all(cluster: Cluster, count: int) -> list[Any]:
+    names = "abcde"[:count]
+    replicas = [await cluster.start(Bank, each, names) for each in names]
+    await until_started(replicas)
+    return replicas
+
+
+THREE = product(product([0, 0.03], [0, 0.004], [0, 0.004]), [(0, 0, 0), (0.01, 0, 0), (0, 0.04, 0.04)])
+FIVE = product(
+    [(0, 0, 0, 0, 0), (0, 0, 0, 0, 0.004), (0, 0.004, 0.004, 0.004, 0), (0.03, 0, 0.03, 0, 0.004)],
+    [(0, 0, 0, 0, 0), (0.04, 0, 0, 0, 0), (0, 0, 0.01, 0.01, 0)],
+)
+
+
+@pytest.mark.parametrize(("delays", "pauses"), [*THREE, *FIVE], ids=str)
 async def test_no_statement_runs_again_on_another_sqlite(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: Any, delays: tuple, pauses: tuple
 ) -> None:
     """Each member gets its messages with a delay, and stops after a pause. The last one is the leader."""
     monkeypatch.setattr("oarlock.runtime.drain._DRAIN_TIMEOUTS", 4)  # The machine may be busy.
-    replicas = sorted(await cluster.start_three(Bank), key=lambda each: each.is_leader)
+    replicas = sorted(await start_all(cluster, len(delays)), key=lambda each: each.is_leader)
     runtimes = [each._access.running() for each in replicas]
     for runtime, seconds in zip(runtimes, delays, strict=True):
         if seconds:
@@ -65,6 +78,6 @@ async def test_no_statement_runs_again_on_another_sqlite(
     replayed, replay = [], Writer.replay
     monkeypatch.setattr(Writer, "replay", record)
     monkeypatch.setattr("sqlite3.sqlite_version", "3.99.0")
-    for each in await cluster.start_three(Bank):
+    for each in await start_all(cluster, len(delays)):
         await each.query(Bank.balances)
     assert replayed == []

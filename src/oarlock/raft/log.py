@@ -90,6 +90,14 @@ class RaftLog:
             return self._entries[position].term
         return self.base_term if position == -1 else None
 
+    def shared_with(self, index: Index, term: Term) -> Index:
+        """Return up to which index this log is known to equal any log with the given entry, or 0.
+
+        A log that ends earlier in the same term is a prefix, because one leader has written both entries.
+        """
+        index = min(index, self.last_index)
+        return index if self.term_at(index) == term else 0
+
     def entry(self, index: Index) -> Entry:
         """Return the entry at `index`, which has to be in memory."""
         invariant(self.base_index < index <= self.last_index, f"index {index} is outside the log")

@@ -22,6 +22,7 @@ from oarlock.raft import (
     candidate,
     follower,
     leader,
+    log_changes,
     pre_vote,
     reads,
     reconfiguration,
@@ -505,6 +506,17 @@ class Raft:
         """Make the leader send a follower the next `entries` entries and their commit without delay."""
         if self.leading is not None:
             self.leading.awaited_by(peer, self.log.last_index + entries)
+
+    def adopt_commit(self, index: Index, term: Term) -> None:
+        """Commit what the log shares with an entry that another member knows to be committed.
+
+        This is safe by the Log Matching Property. It is meant for a member that stops: a leader steps down
+        first, because its state assumes that only its own quorum advances the commit index.
+        """
+        if (shared := self.log.shared_with(index, term)) > self.commit_index:
+            if self.leading is not None:
+                self.become_follower(self.term, NOBODY, "this member is stopping")
+            log_changes.commit(self, shared)
 
     def read(self, context: int, now: float) -> None:
         """Request an index at which a read is linearizable (ReadIndex, dissertation 6.4).

@@ -8,11 +8,11 @@ So a stopping member tells the others. The leader then logs no statements until 
 commits and has left, which takes about a round trip. It logs none afterwards either, unless a quorum remains.
 The calls wait in the `Sequencer` as usual.
 
-If all members stop at once, the leadership changes meanwhile, and a new leader knows of earlier commits only
-when it has committed an entry itself. So a follower stays for that, a candidate for its election, and a
-leader until it has told its followers.
+If all members stop at once, the leadership changes meanwhile, and no quorum may remain for a new leader to
+learn of the last commits. So each notice names an entry that its sender knows to be committed, and a member
+adopts those commits as it leaves. A leader also stays until it has told its followers.
 
-Raft's safety does not depend on any of this, and each wait ends by itself.
+Raft's safety does not depend on any of the waits, and each ends by itself.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ import msgspec
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.execution.on_leader.entries import EXECUTED_PREFIX
-from oarlock.raft import Index, NodeId, Raft, Role
+from oarlock.raft import Index, NodeId, Raft
 from oarlock.raft.leader_state import LeaderState
 from oarlock.raft.quorum import VoteResult, vote_result
 from oarlock.raft.types import NOBODY, EntryKind, Term
@@ -46,8 +46,17 @@ _APPLY_SECONDS = 10.0
 """How long a stopping member goes on applying a backlog."""
 
 
+class Commit(msgspec.Struct, frozen=True):
+    """Identifies a committed entry."""
+
+    index: Index
+    term: Term
+
+
 class Stopping(msgspec.Struct, frozen=True, tag="draining"):
     """A member's notice that it is about to stop. It is repeated until the member leaves."""
+
+    commit: Commit
 
 
 class LogEnd(msgspec.Struct, frozen=True, tag="log end"):
@@ -59,6 +68,8 @@ class LogEnd(msgspec.Struct, frozen=True, tag="log end"):
 
 class Left(msgspec.Struct, frozen=True, tag="drained"):
     """The last message of a stopping member."""
+
+    commit: Commit
 
 
 _MESSAGES: Any = Stopping | LogEnd | Left
@@ -74,6 +85,7 @@ class Drain:
         self._log_end: LogEnd | None = None
         self._noticed_at: dict[NodeId, float] = {}
         self._left_at: dict[NodeId, float] = {}
+        self._commits: dict[NodeId, Commit] = {}
         channel.listeners.append(self._receive)
 
     def _receive(self, sender: NodeId, data: bytes) -> None:
@@ -87,9 +99,11 @@ class Drain:
         if isinstance(message, LogEnd):
             self._log_end = message
         elif isinstance(message, Left):
+            self._commits[sender] = message.commit
             self._noticed_at.pop(sender, None)
             self._left_at[sender] = self._host.clock()
         else:
+            self._commits[sender] = message.commit
             self._noticed_at[sender] = self._host.clock()
             if raft.leading is not None:
                 raft.leading.awaited_by(sender, raft.log.last_index)
@@ -135,7 +149,7 @@ class Drain:
         self._is_stopping = True
         deadline = clock() + _DRAIN_TIMEOUTS * raft.config.election_timeout
         while is_sound() and not self._is_far_behind() and clock() < deadline:
-            self._tell_others(Stopping())
+            self._tell_others(Stopping(self._known_commit()))
             if (leading := raft.leading) is not None:
                 for peer in leading.progress:
                     leading.awaited_by(peer, raft.log.last_index)
@@ -143,7 +157,18 @@ class Drain:
             await asyncio.sleep(_POLL_SECONDS)
             if self._may_leave():
                 break
-        self._tell_others(Left())
+        commit = self._known_commit()
+        self._tell_others(Left(commit))
+        if is_sound():
+            raft.adopt_commit(commit.index, commit.term)
+            self._host.wake()
+
+    def _known_commit(self) -> Commit:
+        """Return the last entry of the log that this member or a stopping peer knows to be committed."""
+        log = self._raft.log
+        proven = (log.shared_with(each.index, each.term) for each in self._commits.values())
+        index = max([log.commit_index, *proven])
+        return Commit(index, log.term_at(index) or 0)
 
     def _is_far_behind(self) -> bool:
         lag = 0 if self._log_end is None else self._log_end.index - self._raft.log.last_index
@@ -152,18 +177,16 @@ class Drain:
     def _may_leave(self) -> bool:
         """Whether this member knows of all commits, and no other one needs it to learn of them."""
         raft, end = self._raft, self._log_end
-        if self._has_statements(raft.commit_index, raft.log.last_index):
+        if self._has_statements(self._known_commit().index, raft.log.last_index):
             return False
         if raft.leading is not None:
             return self._has_told_followers(raft.leading)
         if raft.leader_id == NOBODY:
-            return raft.role is not Role.CANDIDATE
-        has_left_at = self._left_at.get(raft.leader_id)
-        if has_left_at is not None and raft.timer.contact_at <= has_left_at:
             return True
-        if end is None or end.term != raft.term:
-            return False
-        return raft.log.last_index >= end.index and raft.log.term_at(raft.commit_index) == raft.term
+        if end is not None and end.term == raft.term:
+            return raft.log.last_index >= end.index
+        has_left_at = self._left_at.get(raft.leader_id)
+        return has_left_at is not None and raft.timer.contact_at <= has_left_at
 
     def _has_told_followers(self, leading: LeaderState) -> bool:
         """Whether each follower that is still there has the committed entries, and was sent their commit."""

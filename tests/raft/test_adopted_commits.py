@@ -1,0 +1,30 @@
+"""A member adopts a peer's commit only as far as the two logs are known to be equal."""
+
+from __future__ import annotations
+
+import pytest
+
+from oarlock.raft.log import RaftLog
+from oarlock.raft.roles import Role
+from tests.raft.alone import established, sent
+from tests.raft.test_log import entries
+
+
+@pytest.mark.parametrize(
+    ("index", "term", "shared"),
+    [(2, 1, 2), (3, 3, 3), (4, 3, 4), (9, 3, 4), (3, 1, 0), (3, 2, 0), (4, 4, 0), (9, 4, 0), (9, 1, 0)],
+)
+def test_a_log_shares_a_prefix_only_with_an_entry_of_the_same_term(index, term, shared) -> None:
+    assert RaftLog(entries(1, 1, 3, 3), 0).shared_with(index, term) == shared
+
+
+def test_a_leader_steps_down_only_if_it_learns_of_a_commit() -> None:
+    raft = established()
+    committed, term = raft.commit_index, raft.term
+    raft.propose([b"a", b"b"], raft.now)
+    sent(raft)
+    for known in ((committed, term), (committed + 1, term + 1)):
+        raft.adopt_commit(*known)
+        assert (raft.role, raft.commit_index) == (Role.LEADER, committed)
+    raft.adopt_commit(committed + 1, term)
+    assert (raft.role, raft.commit_index) == (Role.FOLLOWER, committed + 1)
