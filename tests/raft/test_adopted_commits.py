@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from oarlock.raft.log import RaftLog
+from oarlock.raft.messages import AppendEntries
 from oarlock.raft.roles import Role
+from oarlock.raft.types import Entry
 from tests.raft.alone import established, sent
 from tests.raft.test_log import entries
 
@@ -24,7 +26,27 @@ def test_a_leader_steps_down_only_if_it_learns_of_a_commit() -> None:
     raft.propose([b"a", b"b"], raft.now)
     sent(raft)
     for known in ((committed, term), (committed + 1, term + 1)):
-        raft.adopt_commit(*known)
-        assert (raft.role, raft.commit_index) == (Role.LEADER, committed)
-    raft.adopt_commit(committed + 1, term)
+        raft.adopt_commit(*known, term + 1)
+        assert (raft.role, raft.term, raft.commit_index) == (Role.LEADER, term, committed)
+    raft.adopt_commit(committed + 1, term, term)
     assert (raft.role, raft.commit_index) == (Role.FOLLOWER, committed + 1)
+
+
+def test_a_deposed_leader_that_lacks_an_adopted_commit_is_rejected() -> None:
+    raft = established()
+    previous, term = raft.log.last_index, raft.term
+    index = raft.propose([b"a"], raft.now)
+    sent(raft)
+    raft.adopt_commit(index, term, term + 2)
+    stale = AppendEntries(
+        term=term + 1,
+        sender=2,
+        to=raft.id,
+        previous_index=previous,
+        previous_term=term,
+        commit_index=previous,
+        entries=(Entry(index, term + 1),),
+        round=1,
+    )
+    raft.step(stale, raft.now)
+    assert (raft.term, raft.commit_index, raft.log.term_at(index)) == (term + 2, index, term)

@@ -507,15 +507,19 @@ class Raft:
         if self.leading is not None:
             self.leading.awaited_by(peer, self.log.last_index + entries)
 
-    def adopt_commit(self, index: Index, term: Term) -> None:
+    def adopt_commit(self, index: Index, term: Term, known_in: Term) -> None:
         """Commit what the log shares with an entry that another member knows to be committed.
 
         This is safe by the Log Matching Property. It is meant for a member that stops: a leader steps down
         first, because its state assumes that only its own quorum advances the commit index.
+
+        Args:
+            known_in: a term in which the entry had been committed. The member advances to that term, because
+                a leader of an earlier one may lack the entry (Figure 8).
         """
         if (shared := self.log.shared_with(index, term)) > self.commit_index:
-            if self.leading is not None:
-                self.become_follower(self.term, NOBODY, "this member is stopping")
+            if self.leading is not None or known_in > self.term:
+                self.become_follower(max(self.term, known_in), NOBODY, "this member is stopping")
             log_changes.commit(self, shared)
 
     def read(self, context: int, now: float) -> None:

@@ -51,6 +51,8 @@ class Commit(msgspec.Struct, frozen=True):
 
     index: Index
     term: Term
+    known_in: Term
+    """A term in which the entry had been committed, which may be later than its own."""
 
 
 class Stopping(msgspec.Struct, frozen=True, tag="draining"):
@@ -160,7 +162,7 @@ class Drain:
         commit = self._known_commit()
         self._tell_others(Left(commit))
         if is_sound():
-            raft.adopt_commit(commit.index, commit.term)
+            raft.adopt_commit(commit.index, commit.term, commit.known_in)
             self._host.wake()
 
     def _known_commit(self) -> Commit:
@@ -168,7 +170,8 @@ class Drain:
         log = self._raft.log
         proven = (log.shared_with(each.index, each.term) for each in self._commits.values())
         index = max([log.commit_index, *proven])
-        return Commit(index, log.term_at(index) or 0)
+        known_in = max([self._raft.term, *(each.known_in for each in self._commits.values())])
+        return Commit(index, log.term_at(index) or 0, known_in)
 
     def _is_far_behind(self) -> bool:
         lag = 0 if self._log_end is None else self._log_end.index - self._raft.log.last_index
