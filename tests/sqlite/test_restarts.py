@@ -506,3 +506,25 @@ async def test_the_last_worker_says_that_it_waits_for_the_snapshot(
     await replica.close()
     assert kept(tmp_path) is not None
     assert "waits for the shared member" in caplog.text
+
+
+async def test_initial_rows_stay_provisional_through_a_stop(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Seeded(Script):
+        schema = "create table seeds (text); insert into seeds values (hex(randomblob(8)))"
+
+    with monkeypatch.context() as founding:
+        founding.setattr("oarlock.library.versions.features.Features._common_level", lambda _: 0)
+        for _ in range(2):
+            replicas = [await cluster.start(Seeded, each, "abc") for each in "abc"]
+            for each in replicas:
+                await until(lambda replica=each: replica._access.running().applied_index > 1)
+            assert all(each._adapter.backend.store.is_provisional for each in replicas)
+            for each in replicas:
+                await each.close()
+            assert snapshots(tmp_path)
+    a, b, c = [
+        await each.query(Script.select, "select * from seeds") for each in await cluster.start_three(Seeded)
+    ]
+    assert a == b == c != []

@@ -338,10 +338,13 @@ class SqliteBackend(Backend):
         raise IncompatibleCode(f"{self.store.label} cannot read the snapshot: it is incomplete")
 
     def install(self, prepared: DecodedSnapshot, applied_index: int, *, used: bool) -> None:
+        # A snapshot without a feature level precedes the entry with the leader's initial rows.
+        is_provisional = prepared.extensions is None and self.store.has_provisional_rows()
         self.store.mark_used()
         log = self.statement_log
         copy, log.upgrades, log.fragments, log.fragment_term, self.snapshot_engine = prepared.state
         self.store.replace(copy)
+        self.store.is_provisional = is_provisional
         self.keeper.note_installed(applied_index)
         self._is_busy = log.has_diverged = False
         self._review_upgrades(prepared.version)

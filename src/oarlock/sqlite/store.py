@@ -55,6 +55,12 @@ class Store:
             self.existing = self._create_initial()
         return self.existing
 
+    def has_provisional_rows(self) -> bool:
+        """Return `is_provisional`, which is only known once the working copy exists."""
+        if self.existing is None:
+            self.existing = self._create_initial()
+        return self.is_provisional
+
     def pinned_here(self) -> Connection | None:
         """Return the connection of the slow query that the calling thread runs, if it runs one."""
         return self.pinned.get(threading.get_ident()) if self.pinned else None
