@@ -6,6 +6,7 @@ import pytest
 
 from oarlock.raft import Entry, EntryKind, Raft, Role
 from oarlock.sim.checks.clock import ClockChecker
+from tests.raft.alone import established
 from tests.sim.checks.test_logs import core
 
 
@@ -48,3 +49,17 @@ def test_time_before_a_restart_does_not_count() -> None:
     checker.started("n1", raft)
     checker.appended("n1", raft, elected(raft, 5300, now=10.3))
     assert len(violations) == 1
+
+
+@pytest.mark.parametrize(("added", "right"), [(16, True), (30, False)])
+def test_a_former_leader_counts_until_the_last_sign_of_a_follower(added: int, right: bool) -> None:
+    violations: list[str] = []
+    checker, raft = ClockChecker(violations.append), established()
+    checker.started("n1", raft)
+    raft.peer_active(2, raft.now + 0.016)
+    raft.now += 0.2
+    checker.sent("n1", raft)
+    raft.now += 2
+    noop = Entry(raft.log.last_index + 1, raft.term + 1, EntryKind.NOOP, b"", raft.clock.time + added)
+    checker.appended("n1", raft, noop)
+    assert (not violations) == right

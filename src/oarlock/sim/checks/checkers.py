@@ -227,6 +227,7 @@ class Checkers:
     def _sent(self, member: SimMember, messages: Iterable[Message]) -> None:
         runtime = member.runtime
         if runtime is not None:
+            self.clock.sent(member.label, runtime.raft)
             for message in messages:
                 self.durability.sent(member.label, runtime.raft, message)
 

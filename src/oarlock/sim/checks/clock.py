@@ -56,6 +56,11 @@ class ClockChecker:
         known.led = raft.now if has_leader else max(known.led, raft.timer.heard_leader_at)
         known.was_follower = raft.role is Role.FOLLOWER
 
+    def sent(self, name: str, raft: Raft) -> None:
+        """Record when a leader has last noticed a follower, which a part of a message does without a step."""
+        if (known := self._known.get(name)) is not None and raft.leading is not None:
+            known.led = max([known.led, *(each.active_at for each in raft.leading.progress.values())])
+
     def appended(self, name: str, raft: Raft, entry: Entry) -> None:
         """Check the first entry of a batch that a member has appended."""
         known = self._known.get(name)
