@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 from contextlib import closing
 from pathlib import Path
@@ -104,6 +105,8 @@ def test_etcds_file_is_obeyed(tmp_path: Path, name: str, encoding: str) -> None:
     ids=lambda text: text[:40],
 )
 def test_a_wrong_file_gets_one_line_that_names_the_setting(tmp_path: Path, text: str, message: str) -> None:
+    if "nested too deeply" in message:
+        gc.collect()  # The finalizers of earlier tests' garbage would fail near the recursion limit.
     with pytest.raises(UsageError) as caught:
         load(tmp_path / "etcd.yaml", text)
     assert message in str(caught.value)
