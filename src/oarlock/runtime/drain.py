@@ -195,11 +195,13 @@ class Drain:
         """Whether each follower that is still there has the committed entries, and was sent their commit."""
         raft = self._raft
         recently = self._host.clock() - raft.config.election_timeout
-        return all(
-            min(progress.match_index, progress.commit_sent) >= raft.commit_index
-            for peer, progress in leading.progress.items()
-            if self._left_at.get(peer, recently) <= recently < progress.active_at
-        )
+        for peer, progress in leading.progress.items():
+            has_left = peer in self._left_at and self._left_at[peer] > recently
+            is_silent = progress.active_at <= recently
+            is_told = min(progress.match_index, progress.commit_sent) >= raft.commit_index
+            if not (has_left or is_silent or is_told):
+                return False
+        return True
 
     async def apply_commits(self, is_sound: Callable[[], bool]) -> None:
         """Wait until the statements that are committed have been applied."""

@@ -285,7 +285,7 @@ class Conversions:
                     yield from self._rows_inside(fields[name], copy, place.below(f".{name}"))
 
     def _declared_attributes(self, record: Any) -> dict[str, Any]:
-        """Omit what the record's own code has added, such as a link to its neighbor."""
+        """Return a record's declared fields, without what its code adds, such as a link to a parent."""
         cls = type(record)
         if cls not in self._field_names:
             tree = tree_of(cls)

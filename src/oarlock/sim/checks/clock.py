@@ -57,7 +57,7 @@ class ClockChecker:
         known.was_follower = raft.role is Role.FOLLOWER
 
     def sent(self, name: str, raft: Raft) -> None:
-        """Record when a leader has last noticed a follower, which a part of a message does without a step."""
+        """Record a leader's last contact with a follower, because `stepped` misses partial messages."""
         if (known := self._known.get(name)) is not None and raft.leading is not None:
             known.led = max([known.led, *(each.active_at for each in raft.leading.progress.values())])
 
