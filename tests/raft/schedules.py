@@ -59,6 +59,7 @@ def run_schedule(
     size: int | None = None,
     core: CoreFactory = Raft,
     profile: str | None = None,
+    storm_class: type[Storm] = Storm,
     log: Callable[[str], None] | None = None,
 ) -> Outcome:
     """Run the schedule of `seed`. Raise an exception if anything is wrong.
@@ -68,6 +69,7 @@ def run_schedule(
         size: initial number of members. By default five, or as the profile says.
         core: creates the cores: `Raft`, or a mutation of it.
         profile: one of `PROFILES`. By default the seed chooses one.
+        storm_class: `Storm`, or a subclass that adds events to every profile.
         log: receives one line per event.
     """
     rng = random.Random(seed)
@@ -86,7 +88,7 @@ def run_schedule(
         priorities = {rng.randint(1, 5): 1} if rng.random() < 0.3 else {}
         size = size or rng.choice((3, 4, 5))
     cluster = Cluster(size or 5, rng, conditions, core, log, priorities)
-    storm = Storm(cluster, replace(chosen, fault_rate=chosen.fault_rate * rng.uniform(0.5, 1.5)))
+    storm = storm_class(cluster, replace(chosen, fault_rate=chosen.fault_rate * rng.uniform(0.5, 1.5)))
     cluster.run(
         rng.choice((0.0, 3.0))
     )  # the storm may begin with a working leader or during the first election

@@ -9,7 +9,13 @@ from oarlock.raft.messages import AppendEntries
 from oarlock.raft.roles import Role
 from oarlock.raft.types import Entry
 from tests.raft.alone import established, sent
+from tests.raft.checkers import Violation
+from tests.raft.member import Member
+from tests.raft.mutation import Mutation, broken
+from tests.raft.schedules import run_schedule
+from tests.raft.storms import Storm
 from tests.raft.test_log import entries
+from tests.settings import scaled, seed_or
 
 
 @pytest.mark.parametrize(
@@ -50,3 +56,48 @@ def test_a_deposed_leader_that_lacks_an_adopted_commit_is_rejected() -> None:
     )
     raft.step(stale, raft.now)
     assert (raft.term, raft.commit_index, raft.log.term_at(index)) == (term + 2, index, term)
+
+
+class AdoptingStorm(Storm):
+    """Members also adopt each other's commits, up to two election timeouts late, and across partitions."""
+
+    RATE = 30.0
+
+    def start(self) -> None:
+        super().start()
+        self._later(self._in(self.RATE), self._tell_commit)
+
+    def _tell_commit(self) -> None:
+        if (raft := self._anyone().raft) is not None:
+            commit = (raft.commit_index, raft.log.term_at(raft.commit_index), raft.term)
+            delay = self.rng.choice((0.0, self.rng.uniform(0.0, 2.0)))
+            self._later(self.cluster.now + delay, self._adopt, self._anyone(), commit)
+        self._later(self._in(self.RATE), self._tell_commit)
+
+    def _adopt(self, member: Member, commit: tuple[int, int, int]) -> None:
+        if member.raft is not None:
+            member.raft.adopt_commit(*commit)
+            member.touched()
+
+
+@pytest.mark.slow
+def test_random_adoptions_violate_no_property() -> None:
+    first = seed_or(0)
+    for seed in range(first, first + scaled(21, nightly=420)):
+        try:
+            run_schedule(seed, storm_class=AdoptingStorm)
+        except Exception as error:
+            pytest.fail(f"seed {seed}: {type(error).__name__}: {error}")
+
+
+@pytest.mark.mutations
+def test_the_schedules_detect_an_adoption_that_ignores_the_term() -> None:
+    mutation = Mutation(
+        "adopted_without_the_term",
+        "3.5: logs are equal up to an entry only if it has the same index and term",
+        RaftLog.shared_with,
+        "self.term_at(index) == term",
+        "True",
+    )
+    with broken(mutation), pytest.raises(Violation, match="state machine safety"):
+        run_schedule(0, profile="figure_8", storm_class=AdoptingStorm)
