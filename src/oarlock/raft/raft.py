@@ -519,7 +519,7 @@ class Raft:
         """
         if (shared := self.log.shared_with(index, term)) > self.commit_index:
             if self.leading is not None or known_in > self.term:
-                self.become_follower(max(self.term, known_in), NOBODY, "this member is stopping")
+                self.become_follower(max(self.term, known_in), NOBODY, Reason.STOPPING)
             log_changes.commit(self, shared)
 
     def read(self, context: int, now: float) -> None:

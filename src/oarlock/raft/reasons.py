@@ -28,6 +28,7 @@ class Reason(enum.StrEnum):
     NOT_A_VOTER = "no longer a voter"
     DISK_STALLED = "the disk has stalled, and the leadership transfer failed"
     LOG_FORKED = "the leader lacks committed entries"
+    STOPPING = "this member is stopping"
 
     # ---- Rejected votes
     STALE_TERM = "the term has passed"

@@ -8,6 +8,7 @@ from math import isinf
 
 from oarlock.raft import NOBODY, NodeId, Raft
 from oarlock.raft.messages import RequestVoteReply
+from oarlock.raft.reasons import Reason
 from oarlock.runtime.metrics import RuntimeMetrics
 
 _log = logging.getLogger("oarlock.runtime")
@@ -35,7 +36,9 @@ class LeaderChangeLogger:
             if raft.term > term:
                 return  # an election has started: only its result is logged
             if before == raft.id:
-                _log.warning("this member, %s, is no longer the leader%s", self._name(before), self._reason())
+                level = logging.INFO if raft.leaderless_because == Reason.STOPPING else logging.WARNING
+                text = "this member, %s, is no longer the leader%s"
+                _log.log(level, text, self._name(before), self._reason())
             else:
                 _log.info("lost leader %s%s", self._name(before), self._reason())
             return
