@@ -12,7 +12,8 @@ from tests.raft.alone import established, sent
 from tests.raft.checkers import Violation
 from tests.raft.member import Member
 from tests.raft.mutation import Mutation, broken
-from tests.raft.schedules import run_schedule
+from tests.raft.profiles import PROFILES
+from tests.raft.schedules import profile_of, run_schedule
 from tests.raft.storms import Storm
 from tests.raft.test_log import entries
 from tests.settings import scaled, seed_or
@@ -83,7 +84,9 @@ class AdoptingStorm(Storm):
 @pytest.mark.slow
 def test_random_adoptions_violate_no_property() -> None:
     first = seed_or(0)
-    for seed in range(first, first + scaled(21, nightly=420)):
+    seeds = range(first, first + scaled(21, nightly=420))
+    assert {*map(profile_of, seeds)} == {*PROFILES}
+    for seed in seeds:
         try:
             run_schedule(seed, storm_class=AdoptingStorm)
         except Exception as error:

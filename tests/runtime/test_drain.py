@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from oarlock.raft import Role
+from oarlock.raft.messages import AppendEntriesReply
 from oarlock.runtime.drain import Commit, Drain, Left, Stopping
 from tests.runtime.cluster import Cluster
 
@@ -17,12 +18,13 @@ async def test_a_leader_adopts_a_commit_with_its_term_and_without_a_warning(
 ) -> None:
     async with Cluster(election_timeout=1.0) as cluster:
         leader = await cluster.leader()
-        runtime, peer = leader.runtime, next(each for each in cluster.nodes.values() if each is not leader)
+        peer = next(each for each in cluster.nodes.values() if each is not leader)
+        runtime = leader.runtime
         raft, term = runtime.raft, runtime.term
         drain = Drain(raft, runtime._host, runtime.out_of_band)
 
         # The followers store the entry, but the leader does not hear of it.
-        leader.transport.lose = lambda message: message.term > 0
+        leader.transport.lose = lambda message: isinstance(message, AppendEntriesReply)
         index = runtime.append(b"a")
         await peer.runtime.until(lambda: peer.runtime.raft.log.stored_index >= index)
         assert raft.commit_index < index

@@ -527,4 +527,5 @@ async def test_initial_rows_stay_provisional_through_a_stop(
     a, b, c = [
         await each.query(Script.select, "select * from seeds") for each in await cluster.start_three(Seeded)
     ]
-    assert a == b == c != []
+    assert len(a) == 1
+    assert a == b == c

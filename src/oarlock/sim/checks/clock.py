@@ -57,7 +57,10 @@ class ClockChecker:
         known.was_follower = raft.role is Role.FOLLOWER
 
     def sent(self, name: str, raft: Raft) -> None:
-        """Record a leader's last contact with a follower, because `stepped` misses partial messages."""
+        """Record a leader's last contact with a follower.
+
+        A message that is still arriving counts as contact (`Raft.peer_active`), but causes no step.
+        """
         if (known := self._known.get(name)) is not None and raft.leading is not None:
             known.led = max([known.led, *(each.active_at for each in raft.leading.progress.values())])
 
