@@ -20,7 +20,7 @@ import pytest
 
 from oarlock.server.processes import PortReservation
 from tests.library.deployment.test_ledger import NEW, OLD, Servers
-from tests.older_release import RELEASE_0_7, RELEASE_0_8, environment_of
+from tests.older_release import RELEASE_0_7, RELEASE_0_8, RELEASE_0_9, environment_of
 from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.peers
@@ -60,7 +60,11 @@ class MixedServers(Servers):
 
 
 @pytest.fixture(
-    params=[pytest.param(RELEASE_0_7, marks=pytest.mark.middle_release), RELEASE_0_8], ids=["0.7", "0.8"]
+    params=[
+        pytest.param(RELEASE_0_7, marks=pytest.mark.middle_release, id="0.7"),
+        pytest.param(RELEASE_0_8, marks=pytest.mark.middle_release, id="0.8"),
+        pytest.param(RELEASE_0_9, id="0.9"),
+    ]
 )
 def previous(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     return environment_of(request.param, tmp_path_factory)
