@@ -97,14 +97,14 @@ def try_library(python: Path, directory: Path) -> None:
 SERVER_TRIAL = """
 import asyncio, os, sys
 from pathlib import Path
-import google_crc32c
+from oarlock import crc32c
 from oarlock.client import Client
 from oarlock.server.kv.file.lmdb_env import INITIAL_MAP_BYTES
 from oarlock.server.processes import OARLOCK, ProcessCluster
 from oarlock.server.restore import restore
 from oarlock.server.settings import load_settings
 
-assert google_crc32c.implementation == "c" or sys.argv[2] == "any"
+assert crc32c.IMPLEMENTATION != "python"
 
 async def check(client, values, lease, first):
     assert [pair.value for pair in (await client.get("0", prefix=True)).kvs] == values
@@ -140,11 +140,11 @@ asyncio.run(main())
 """
 
 
-def try_server(python: Path, directory: Path, *, fast_checksums: bool) -> None:
+def try_server(python: Path, directory: Path) -> None:
     """Run the demo, and a member whose store grows, is defragmented and is restored."""
     (directory / "growing_store.py").write_text(SERVER_TRIAL)
     with tempfile.TemporaryDirectory(dir=directory) as data:
-        run(python, "growing_store.py", Path(data), "c" if fast_checksums else "any", cwd=directory)
+        run(python, "growing_store.py", Path(data), cwd=directory)
     run(python.with_name("oarlock"), "demo", "--check", cwd=directory)
 
 
@@ -207,7 +207,7 @@ def check_newest(wheel: Path, directory: Path, *, is_full: bool) -> None:
     install(python, wheel)
     run(sys.executable, "-m", "pip", "--python", python, "check", cwd=directory)
     print(run(python.with_name("oarlock"), "version", cwd=directory), end="")
-    try_server(python, trial, fast_checksums=IS_OLDEST_PYTHON)
+    try_server(python, trial)
     if not is_full:
         return
     print(run(sys.executable, ROOT / "benchmarks/cliffs.py", "--python", python, cwd=directory), end="")
@@ -225,7 +225,7 @@ def check_lowest(wheel: Path, directory: Path, *, is_full: bool) -> None:
         return
     python = new_environment(directory / "lowest")
     install(python, "--only-binary=:all:", wheel, *lowest_versions())
-    try_server(python, directory, fast_checksums=True)
+    try_server(python, directory)
     if is_full:
         run_tests(python)
 

@@ -9,9 +9,9 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, ClassVar
 
-import google_crc32c
 import pytest
 
+from oarlock import crc32c
 from oarlock.errors import Busy, DiskFailure, InvariantViolated
 from oarlock.machine import Command, TakesLong
 from oarlock.raft import (
@@ -510,7 +510,7 @@ async def test_a_refused_batch_is_answered_or_sent_again_in_a_later_term() -> No
 def install_snapshot(index: int, term: int, round: int = 1) -> InstallSnapshot:
     members = tuple(Member(id_, f"m{id_}") for id_ in (US, LEADER, OTHER))
     snapshot = Snapshot(index, term, Configuration((US, LEADER, OTHER), members=members), 1)
-    checksum = google_crc32c.value(SNAPSHOT)
+    checksum = crc32c.value(SNAPSHOT)
     return InstallSnapshot(2, LEADER, US, snapshot, len(SNAPSHOT), checksum, round)
 
 

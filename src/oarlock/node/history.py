@@ -25,10 +25,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
-import google_crc32c
 import msgspec
 from msgspec.structs import replace
 
+from oarlock import crc32c
 from oarlock.errors import DataLost
 from oarlock.host.advice import wording
 from oarlock.node import rules
@@ -68,7 +68,7 @@ class HistoryFile(msgspec.Struct, frozen=True):
 
 def _checksum(member_id: NodeId, history: History) -> int:
     fields = history.cluster_id, history.id, history.origin, history.incarnations, history.parent
-    return int(google_crc32c.value(msgspec.json.encode((member_id, *fields, history.landmarks))))
+    return crc32c.value(msgspec.json.encode((member_id, *fields, history.landmarks)))
 
 
 def _read(files: Files, path: Path) -> HistoryFile | None:
@@ -152,7 +152,7 @@ def landmark_at(log: RaftLog, index: Index) -> Landmark | None:
     if index == log.base_index:
         return Landmark(index, term)
     entry = log.entry(index)
-    return Landmark(index, term, google_crc32c.extend(entry.time & 0xFFFFFFFF, bytes(entry.data)) or 1)
+    return Landmark(index, term, crc32c.extend(entry.time & 0xFFFFFFFF, bytes(entry.data)) or 1)
 
 
 def _counterparts(log: RaftLog, committed: Iterable[Landmark]) -> Iterator[Landmark]:

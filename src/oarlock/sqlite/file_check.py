@@ -13,8 +13,8 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import msgspec
-from google_crc32c import extend
 
+from oarlock.crc32c import extend
 from oarlock.sqlite.connection import connect
 from oarlock.sqlite.resources import Resources
 from oarlock.sqlite.write_back import WriteBack

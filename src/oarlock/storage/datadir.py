@@ -37,9 +37,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-import google_crc32c
 import msgspec
 
+from oarlock import crc32c
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, DataDirError, DataLost, DiskFailure, NotAvailable, StorageError
 from oarlock.storage import space
@@ -95,7 +95,7 @@ class Identity(msgspec.Struct, frozen=True):
     @property
     def expected_checksum(self) -> int:
         fields = (self.format_version, self.cluster_id, self.member_id, self.token)
-        return int(google_crc32c.value(msgspec.json.encode(fields)))
+        return crc32c.value(msgspec.json.encode(fields))
 
     def changed(self, **fields: Any) -> Identity:
         """Return a copy with these fields replaced and the checksum recomputed."""

@@ -5,8 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable, Iterator
 
-import google_crc32c
-
+from oarlock import crc32c
 from oarlock.errors import StorageError, WireError, invariant
 from oarlock.raft.types import Index, Snapshot, StoredSnapshot
 
@@ -35,7 +34,7 @@ class MemorySnapshots:
 
     def write(self, snapshot: Snapshot, chunks: Iterable[bytes]) -> StoredSnapshot:
         data = b"".join(chunks)
-        stored = StoredSnapshot(snapshot, len(data), google_crc32c.value(data))
+        stored = StoredSnapshot(snapshot, len(data), crc32c.value(data))
         self.publish(stored, data)
         return stored
 
@@ -115,7 +114,7 @@ class MemoryReceiver:
         invariant(not self._closed, "finish() is called once, before close()")
         data, expected = bytes(self._part), self._expected
         self._abort()
-        if (len(data), google_crc32c.value(data)) != (expected.size, expected.checksum):
+        if (len(data), crc32c.value(data)) != (expected.size, expected.checksum):
             raise WireError(
                 f"the received data does not match the announced snapshot of {expected.size} bytes"
             )

@@ -26,8 +26,7 @@ import enum
 import struct
 from typing import NamedTuple
 
-import google_crc32c
-
+from oarlock import crc32c
 from oarlock.errors import invariant
 
 _MAGIC = 0x524C4F89
@@ -48,8 +47,8 @@ PAYLOAD_BYTES_MAX = 1 << 30
 
 invariant(HEADER_BYTES == 64, "the header's size is part of the format")
 
-_crc32c = google_crc32c.value
-_extend = google_crc32c.extend
+_crc32c = crc32c.value
+_extend = crc32c.extend
 _EMPTY_SECTOR = bytes(SECTOR_BYTES)
 _PADDING = tuple(bytes(-length % ALIGNMENT) for length in range(ALIGNMENT))
 
@@ -158,8 +157,7 @@ def encode_record(
 
 
 def _header_crc(checked: bytes, salt: int, offset: int) -> int:
-    checksum: int = _extend(_crc32c(_PLACE.pack(salt, offset)), checked)
-    return checksum
+    return _extend(_crc32c(_PLACE.pack(salt, offset)), checked)
 
 
 def decode_header(data: bytes, offset: int, salt: int, start: int = 0) -> RecordHeader | str:

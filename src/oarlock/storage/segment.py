@@ -26,8 +26,7 @@ import struct
 from pathlib import Path
 from typing import NamedTuple
 
-import google_crc32c
-
+from oarlock import crc32c
 from oarlock.errors import CorruptLog, DataDirError, invariant
 from oarlock.storage.files import FULL, File, Files, write_zeros
 from oarlock.storage.space import DiskSpace
@@ -75,7 +74,7 @@ def segment_number(name: str) -> int | None:
 
 def encode_segment_header(header: SegmentHeader) -> bytes:
     data = _HEADER.pack(_MAGIC, FORMAT_VERSION, 0, *header)
-    return data[:12] + struct.pack("<I", google_crc32c.value(data)) + data[16:]
+    return data[:12] + struct.pack("<I", crc32c.value(data)) + data[16:]
 
 
 def decode_segment_header(data: bytes, path: Path) -> SegmentHeader:
@@ -89,7 +88,7 @@ def decode_segment_header(data: bytes, path: Path) -> SegmentHeader:
         raise CorruptLog(path, len(data), "the segment header is truncated")
     data = data[:SEGMENT_HEADER_BYTES]
     magic, version, crc, *fields = _HEADER.unpack(data)
-    if magic != _MAGIC or google_crc32c.value(data[:12] + bytes(4) + data[16:]) != crc:
+    if magic != _MAGIC or crc32c.value(data[:12] + bytes(4) + data[16:]) != crc:
         raise CorruptLog(path, 0, "the segment header is damaged")
     if version != FORMAT_VERSION:
         advice = "newer version of Oarlock" if version > FORMAT_VERSION else "version that wrote it"

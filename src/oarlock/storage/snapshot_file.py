@@ -24,9 +24,9 @@ import threading
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-import google_crc32c
 import msgspec
 
+from oarlock import crc32c
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, CorruptSnapshot, DataDirError, DiskFailure, DiskFull, invariant
 from oarlock.raft.types import Snapshot, StoredSnapshot
@@ -50,8 +50,8 @@ _TRAILER = struct.Struct("<II8s")
 _FOOTER_BYTES_MAX = 16 << 20
 """Maximum footer size, which bounds the read if the length field is corrupt."""
 
-_crc32c = google_crc32c.value
-_extend = google_crc32c.extend
+_crc32c = crc32c.value
+_extend = crc32c.extend
 _pack_crc = struct.Struct("<I").pack
 _unpack_crc = struct.Struct("<I").unpack_from
 _pack_number = struct.Struct("<Q").pack
@@ -84,8 +84,7 @@ class Footer(msgspec.Struct, frozen=True, array_like=True):
 
 
 def block_crc(number: int, data: bytes) -> int:
-    checksum: int = _extend(_crc32c(_pack_number(number)), data)
-    return checksum
+    return _extend(_crc32c(_pack_number(number)), data)
 
 
 def data_bytes(size: int, block_bytes: int) -> int:
@@ -103,8 +102,7 @@ def encode_footer(stored: StoredSnapshot, block_bytes: int, label: Label | None 
 
 
 def _footer_crc(payload: bytes) -> int:
-    checksum: int = _extend(_crc32c(payload), _pack_crc(len(payload)) + _MAGIC)
-    return checksum
+    return _extend(_crc32c(payload), _pack_crc(len(payload)) + _MAGIC)
 
 
 def read_footer(file: File, path: Path) -> Footer:

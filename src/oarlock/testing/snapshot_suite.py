@@ -12,8 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
-import google_crc32c
-
+from oarlock import crc32c
 from oarlock.errors import StorageError, WireError
 from oarlock.raft.types import Configuration, Index, Member, Snapshot, StoredSnapshot
 from oarlock.transport.snapshot_transfer import SnapshotReader
@@ -271,7 +270,7 @@ class SnapshotSuite:
 
 
 def _stored(index: Index, data: bytes) -> StoredSnapshot:
-    return StoredSnapshot(make_snapshot(index), len(data), google_crc32c.value(data))
+    return StoredSnapshot(make_snapshot(index), len(data), crc32c.value(data))
 
 
 def _not_none(reader: SnapshotReader | None) -> SnapshotReader:

@@ -17,9 +17,9 @@ from __future__ import annotations
 import enum
 import struct
 
-import google_crc32c
 import msgspec
 
+from oarlock import crc32c
 from oarlock.errors import WireError, invariant
 
 PROTOCOL_VERSION = 1
@@ -39,8 +39,8 @@ _PREFIX = struct.Struct("<II")
 FRAME_HEADER_BYTES = _HEADER.size
 invariant(_PREFIX.size + _CHECKED.size == FRAME_HEADER_BYTES, "the checked part is the header's tail")
 
-_crc32c = google_crc32c.value
-_extend = google_crc32c.extend
+_crc32c = crc32c.value
+_extend = crc32c.extend
 
 
 class FrameKind(enum.IntEnum):

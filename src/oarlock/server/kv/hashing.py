@@ -13,8 +13,8 @@ from __future__ import annotations
 import struct
 
 import lmdb
-from google_crc32c import extend
 
+from oarlock.crc32c import extend
 from oarlock.server.kv.records import (
     DELETION_TAG,
     NO_VERSION,

@@ -20,8 +20,8 @@ from collections.abc import Iterator
 
 import lmdb
 import msgspec
-from google_crc32c import extend
 
+from oarlock.crc32c import extend
 from oarlock.server.kv.records import Tables, newest_at, revision_key
 
 _SLICE_BYTES = 256 << 10

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from oarlock import crc32c
 from oarlock.errors import UsageError
 from oarlock.host.text_files import decode_text
 from oarlock.sim.campaigns.worker import Outcome
@@ -62,14 +63,13 @@ def failure_of(outcome: Outcome) -> Failure:
 
 def versions() -> dict[str, str]:
     """Return the versions of everything that a run depends on."""
-    import google_crc32c
     import lmdb
 
     return {
         "oarlock": metadata.version("oarlock"),
         "python": platform.python_version(),
         "lmdb": ".".join(map(str, lmdb.version())),
-        "crc32c": google_crc32c.implementation,
+        "crc32c": crc32c.IMPLEMENTATION,
         "msgspec": msgspec.__version__,
     }
 

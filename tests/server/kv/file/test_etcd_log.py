@@ -11,8 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from google_crc32c import extend
 
+from oarlock.crc32c import extend
 from oarlock.errors import StorageError
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv.bbolt import write_database

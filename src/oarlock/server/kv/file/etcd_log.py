@@ -14,8 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from google_crc32c import extend
-
+from oarlock.crc32c import extend
 from oarlock.errors import StorageError
 
 _HEAD_BYTES = 8
