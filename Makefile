@@ -19,7 +19,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all test-newest wine celery airflow mutations coverage timings types check package images bench sim site site-check proto clean
+.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all test-newest windows wine celery airflow mutations coverage timings types check package images bench sim site site-check proto clean
 
 help: ## Show the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -77,14 +77,18 @@ $(NEWEST)/.ready: $(READY)
 test-newest: $(NEWEST)/.ready ## Run the tests that depend most on the interpreter, on the newest Python. Needs micromamba.
 	$(NEWEST)/bin/python -m pytest -q -rsfE --tier first tests/machine tests/tls tests/library/consistency/test_outside_state.py
 
-# Later versions of Python, cryptography and bcrypt use parts of Windows that Wine 8 lacks.
+# Later versions of Python, cryptography and bcrypt, and all of fastcrc and pydantic, use parts of Windows that Wine 8 lacks.
+# Python has a directory of its own, because it would read a pyvenv.cfg in the parent directory.
 $(WINDOWS)/.ready: $(READY)
 	rm -rf $(WINDOWS)
-	micromamba create --yes --quiet --prefix $(WINDOWS) --platform win-64 --channel conda-forge python=3.11
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --target $(WINDOWS)/packages \
-	  --platform win_amd64 --python-version 3.11 --only-binary=:all: cryptography==42.0.8 bcrypt==4.1.3 colorama \
-	  $$(sed -n '/^# Run-time/,/^# Tests/p; /^pytest==/p; /^pyyaml==/p' requirements/dev.txt | grep -vE '#|uvloop|crypt')
+	micromamba create --yes --quiet --prefix $(WINDOWS)/python --platform win-64 --channel conda-forge python=3.11
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --target $(WINDOWS)/python/Lib/site-packages \
+	  --platform win_amd64 --python-version 3.11 --only-binary=:all: cryptography==42.0.8 bcrypt==4.1.3 colorama tzdata \
+	  $$(sed -n '/^# Run-time/,/^# Tests/p' requirements/dev.txt | grep -vE '#|uvloop|crypt|fastcrc') \
+	  $$(grep -E '^(alembic|attrs|hypothesis|pytest(-asyncio|-timeout)?|pyyaml|sqlalchemy)==' requirements/dev.txt)
 	@touch $@
+
+windows: $(WINDOWS)/.ready ## Install the Windows build of Python, for scripts/wine-python. Needs micromamba.
 
 wine: $(WINDOWS)/.ready ## Run the clients, the lab and the fixture on a Windows Python. Needs wine and micromamba.
 	WINDOWS=$(WINDOWS) $(PYTEST) tests/systems/wine.py

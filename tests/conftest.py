@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import gc
 import importlib.util
 import math
@@ -21,6 +20,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from oarlock.host.unix import fcntl
 from oarlock.monitoring import doctor, pause_findings
 from oarlock.server import processes
 from oarlock.server.processes import ProcessCluster
@@ -58,7 +58,8 @@ _MEMORY_BYTES_MIN = 4 << 30
 """Free space that a parallel run needs: a member reserves up to 192 MiB."""
 
 if (
-    not (NIGHTLY or TIMED)
+    sys.platform == "linux"
+    and not (NIGHTLY or TIMED)
     and os.access(_MEMORY, os.W_OK)
     and shutil.disk_usage(_MEMORY).free > _MEMORY_BYTES_MIN
     and not os.statvfs(_MEMORY).f_flag & os.ST_NOEXEC
@@ -199,7 +200,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
     """Let one worker at a time import a test module, so that the others find its bytecode in the cache."""
-    if not isinstance(collector, pytest.Module):
+    if fcntl is None or not isinstance(collector, pytest.Module):
         return (yield)
     with collector.path.open() as file:
         fcntl.flock(file, fcntl.LOCK_EX)

@@ -6,12 +6,13 @@ The test still passes then. `--rewrite` stores the seed that it has found, which
 
 from __future__ import annotations
 
-import fcntl
 import json
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import pytest
+
+from oarlock.host.unix import fcntl
 
 STORED = Path(__file__).with_suffix(".json")
 

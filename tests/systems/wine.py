@@ -20,7 +20,7 @@ ENVIRONMENT = {
     "WINEPREFIX": str(WINDOWS / "prefix"),
     "WINEDEBUG": "-all",
     "WINEDLLOVERRIDES": "mscoree,mshtml=",  # Wine would offer to download them
-    "PYTHONPATH": f"{HERE.parents[1] / 'src'};{WINDOWS / 'packages'}",
+    "PYTHONPATH": f"{HERE.parents[1] / 'src'}",
     "OARLOCK_COMMAND_TIMEOUT": "60s",
 }
 
@@ -29,7 +29,13 @@ async def run_on_windows(program: str, directory: Path, **clusters: list[MemberP
     """Run a file of tests, and kill a cluster's leader when the program asks for it."""
     endpoints = ",".join(member.endpoint for member in clusters.get("servers", ()))
     process = await asyncio.create_subprocess_exec(
-        *("wine", WINDOWS / "python.exe", *PYTEST, "--basetemp=temporary", f"Z:{HERE}/programs/{program}"),
+        *(
+            "wine",
+            WINDOWS / "python/python.exe",
+            *PYTEST,
+            "--basetemp=temporary",
+            f"Z:{HERE}/programs/{program}",
+        ),
         cwd=directory,
         env={**os.environ, **ENVIRONMENT, "OARLOCK_ENDPOINTS": endpoints},
         stdin=subprocess.PIPE,
