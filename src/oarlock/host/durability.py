@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 from pathlib import Path
 
 from oarlock.host.concurrency.threads import unpatched
 from oarlock.host.descriptors import with_descriptor
 from oarlock.host.unix import fcntl
+
+if sys.platform == "win32":
+    from oarlock.host import windows_files
 
 FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 """The fcntl that also flushes the disk's cache on macOS, with all that was fsynced before."""
@@ -17,7 +21,9 @@ NOT_SUPPORTED = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.
 
 
 def sync(fd: int) -> None:
-    """Make a file, or the names in a directory, durable."""
+    """Make a file, or the names in a directory, durable. On Windows, it has to be open for writing."""
+    if sys.platform == "win32":
+        return windows_files.sync(fd)
     if FULL_SYNC is not None:
         try:
             fcntl.fcntl(fd, FULL_SYNC)
@@ -30,8 +36,8 @@ def sync(fd: int) -> None:
 
 def sync_directory(path: Path) -> None:
     """Make the names in a directory durable."""
-    if os.name == "nt":
-        return  # Windows cannot open a directory
+    if sys.platform == "win32":
+        return windows_files.sync_and_close_directory(windows_files.open_directory(path), path)
     fd = with_descriptor(lambda: os.open(path, os.O_RDONLY | os.O_DIRECTORY))
     try:
         sync(fd)

@@ -16,6 +16,7 @@ from typing import cast
 
 from oarlock.errors import CorruptSnapshot, StorageError
 from oarlock.host.clock import monotonic
+from oarlock.host.files import open_descriptor
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, MachineAdapter
 from oarlock.machine.captures import Captures
@@ -242,4 +243,4 @@ class ReadOnlyFiles(RealFiles):
     """Opens files read-only, because a copy or a backup may not be writable."""
 
     def open(self, path: Path) -> RealFile:
-        return self._file(os.open(path, os.O_RDONLY))
+        return self._file(open_descriptor(path, os.O_RDONLY))

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -358,6 +359,8 @@ def examine(files: Files, path: Path) -> RecoveredMember:
 
 def check_owner(path: Path) -> None:
     """Fail if the current OS user would create files that the data directory's owner cannot open."""
+    if sys.platform == "win32":
+        return  # A new file there has the permissions of its directory, whoever creates it.
     identity = path / "IDENTITY"
     try:
         uid = identity.stat().st_uid

@@ -7,6 +7,7 @@ Only fsync reports this: once, and reliably only on a descriptor that was open a
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from io import FileIO
 from pathlib import Path
@@ -21,6 +22,7 @@ class WriteBack:
 
     def __init__(self) -> None:
         self._files: list[FileIO] = []
+        self._first: Path | None = None
         self._users: list[None] = []
         """An item for each block. A counter would need a lock, which the garbage collector cannot take."""
         self._syncing = threading.Lock()
@@ -37,10 +39,17 @@ class WriteBack:
                 file.close()
 
     def watch(self, path: Path) -> None:
-        self._files.append(FileIO(path, "r+"))
+        if sys.platform == "win32":
+            self._first = self._first or path
+        else:
+            self._files.append(FileIO(path, "r+"))
 
     def read(self, offset: int, size: int) -> bytes:
         """Read from the file that was watched first, without a descriptor that would have to be closed."""
+        if self._first is not None:
+            with self._first.open("rb") as file:
+                file.seek(offset)
+                return file.read(size)
         with self._syncing:
             self._files[0].seek(offset)
             return self._files[0].read(size)

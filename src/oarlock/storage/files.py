@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -17,8 +18,16 @@ from typing import NamedTuple, Protocol
 
 from oarlock.host.descriptors import with_descriptor
 from oarlock.host.durability import FULL_SYNC, NOT_SUPPORTED, sync, sync_directory
+from oarlock.host.files import (
+    close_locked,
+    list_directory,
+    open_descriptor,
+    positional,
+    remove,
+    replace,
+    try_lock,
+)
 from oarlock.host.forks import keep_from_children
-from oarlock.host.unix import fcntl, require_unix
 
 _ZEROS = bytes(1 << 20)
 _ZEROS_PIECE_BYTES_MIN = 64 << 10
@@ -130,13 +139,13 @@ def drop_cache(file: File, end: int) -> None:
     A large cached file can evict program code, whose page faults then block the event loop. This is not a
     method of `File`, because users implement that protocol.
     """
-    if end and isinstance(file, RealFile) and hasattr(os, "posix_fadvise"):  # macOS lacks it
+    if end and isinstance(file, RealFile) and hasattr(os, "posix_fadvise"):  # only on Linux
         with suppress(OSError):
             os.posix_fadvise(file._fd, 0, end, os.POSIX_FADV_DONTNEED)
 
 
 def _open(path: Path, flags: int) -> int:
-    return with_descriptor(lambda: os.open(path, flags | getattr(os, "O_BINARY", 0), 0o600))
+    return with_descriptor(lambda: open_descriptor(path, flags))
 
 
 class RealFile:
@@ -154,16 +163,16 @@ class RealFile:
 
     def read(self, offset: int, size: int) -> bytes:
         pieces = []
-        while size > 0 and (piece := os.pread(self._fd, size, offset)):
+        while size > 0 and (piece := positional.pread(self._fd, size, offset)):
             pieces.append(piece)
             offset += len(piece)
             size -= len(piece)
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def pwrite(self, data: bytes, offset: int) -> None:
-        written = os.pwrite(self._fd, data, offset)
+        written = positional.pwrite(self._fd, data, offset)
         while written < len(data):
-            more = os.pwrite(self._fd, data[written:], offset + written)
+            more = positional.pwrite(self._fd, data[written:], offset + written)
             if more == 0:
                 raise OSError(errno.EIO, "a write made no progress")
             written += more
@@ -189,15 +198,15 @@ class RealFile:
             sync(self._fd)
 
     def preallocate(self, size: int) -> None:
-        if hasattr(os, "posix_fallocate"):  # macOS lacks it
+        if hasattr(os, "posix_fallocate"):  # macOS and Windows lack it
             try:
                 os.posix_fallocate(self._fd, 0, size)
                 return
             except OSError as error:
                 if error.errno not in NOT_SUPPORTED:
                     raise
-        # The space cannot be reserved, so a full disk is detected later.
-        os.ftruncate(self._fd, max(size, self.size()))
+        # This reserves the space only on Windows. Elsewhere, a full disk is detected later.
+        positional.ftruncate(self._fd, max(size, self.size()))
 
     def close(self) -> None:
         os.close(self._fd)
@@ -215,24 +224,8 @@ class UnsyncedFile(RealFile):
         pass
 
 
-class _SeekingFile(RealFile):
-    """A backup on Windows, which lacks pread and pwrite. Only one thread may use it at a time."""
-
-    __slots__ = ()
-
-    def read(self, offset: int, size: int) -> bytes:
-        with open(self._fd, "rb", closefd=False) as file:
-            file.seek(offset)
-            return file.read(size)
-
-    def pwrite(self, data: bytes, offset: int) -> None:
-        with open(self._fd, "r+b", closefd=False) as file:
-            file.seek(offset)
-            file.write(data)
-
-
 class RealLock:
-    """A file that is locked with flock."""
+    """A file that the operating system has locked."""
 
     __slots__ = ("_fd", "_on_close")
 
@@ -242,7 +235,7 @@ class RealLock:
 
     def close(self) -> None:
         self._on_close()
-        os.close(self._fd)
+        close_locked(self._fd)
 
 
 class RealFiles:
@@ -252,7 +245,7 @@ class RealFiles:
     to another member's files. Access through those paths is therefore rejected.
     """
 
-    _file: type[RealFile] = RealFile if hasattr(os, "pread") else _SeekingFile
+    _file: type[RealFile] = RealFile
 
     def __init__(self) -> None:
         self._locked: dict[Path, os.stat_result] = {}
@@ -276,17 +269,16 @@ class RealFiles:
 
     def rename(self, source: Path, target: Path) -> None:
         self.check_in_place(source)
-        os.replace(source, target)
+        replace(source, target)
 
     def remove(self, path: Path) -> None:
         self.check_in_place(path)
-        os.unlink(path)
+        remove(path)
 
     def list_dir(self, path: Path) -> list[str]:
-        return sorted(with_descriptor(lambda: os.listdir(path)))
+        return sorted(with_descriptor(lambda: list_directory(path)))
 
     def make_dir(self, path: Path) -> None:
-        require_unix()
         self.check_in_place(path)
         created = [each for each in (path, *path.parents) if not os.path.exists(each)]
         os.makedirs(path, mode=0o700, exist_ok=True)
@@ -297,21 +289,16 @@ class RealFiles:
         sync_directory(path)
 
     def space(self, path: Path) -> DiskUsage:
-        found = os.statvfs(path)
-        return DiskUsage(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
+        found = shutil.disk_usage(path)
+        return DiskUsage(found.total, found.free)
 
     def lock(self, path: Path) -> RealLock:
-        require_unix()
         fd = _open(path, os.O_RDWR | os.O_CREAT)
         try:
-            try:
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except OSError as error:
-                if error.errno not in (errno.EAGAIN, errno.EACCES):
-                    raise
-                raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN), str(path)) from None
-            os.ftruncate(fd, 0)
-            os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
+            if not try_lock(fd):
+                raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN), str(path))
+            positional.ftruncate(fd, 0)
+            positional.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
             keep_from_children(fd)
             self._locked[path.parent] = os.stat(path.parent)
         except OSError:

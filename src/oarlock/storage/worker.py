@@ -10,6 +10,7 @@ import asyncio
 import logging
 import queue
 import select
+import sys
 import threading
 from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
@@ -17,6 +18,9 @@ from typing import Generic, Protocol, TypeVar
 T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
+
+_CAN_PAUSE = sys.platform != "win32"
+"""Windows refuses a `select` without sockets, and its shortest wait can last 16 ms."""
 
 
 class Worker(Protocol[T]):
@@ -58,7 +62,7 @@ class ThreadWorker(Generic[T]):
 
     def submit(self, item: T) -> None:
         self._queue.put(item)
-        if self._idle and self._is_urgent(item):
+        if self._idle and _CAN_PAUSE and self._is_urgent(item):
             self._idle = False
             # Release the GIL for some 50 µs. Otherwise the write would only start after the event loop has
             # applied entries. Some applications forbid `time.sleep` on their event loop.

@@ -120,7 +120,9 @@ def _fill(
     ids = cluster_id(f"{bootstrap.cluster_id} {saved.index}", [digest()]), bootstrap.member_id
     directory = DataDir.open(path, cluster_id=ids[0], member_id=ids[1])
     try:
-        files.rename(incoming, directory.snapshots_dir)
+        for name in files.list_dir(incoming):  # Windows cannot replace a directory, even an empty one.
+            files.rename(incoming / name, directory.snapshots_dir / name)
+        files.sync_dir(directory.snapshots_dir)
         begin_after(directory, snapshot, *ids)
         write_source(files, path, ids[0], saved.configuration.history)
     finally:

@@ -26,6 +26,7 @@ from zlib import crc32
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
+from oarlock.host.files import open_descriptor
 from oarlock.library.versions.code_identity import Code
 from oarlock.machine import Command
 from oarlock.machine.fingerprints import SUM_BYTES
@@ -321,7 +322,7 @@ class ChecksumFiles:
             if path > self._path:  # An earlier member has left this file.
                 path.unlink()
         self._unsynced.add(self._directory)
-        return os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        return open_descriptor(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
 
 
 def _files(directory: Path) -> list[Path]:
