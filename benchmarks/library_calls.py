@@ -1,11 +1,12 @@
-"""Compare the library with hashicorp/raft: a state machine in three processes that communicate over TCP.
+"""Compare the library with hashicorp/raft and PySyncObj: a state machine in three processes, over TCP.
 
 Concurrent callers in the leader's process increment a counter in a loop, or place orders, which every member
-decodes and stores. Both libraries fsync each command on a majority before they respond. hashicorp/raft runs
-with its default settings and with its largest batches, and the faster of the two counts. The first run builds
-library_member.go from Debian's packages.
+decodes and stores. Oarlock and hashicorp/raft fsync each command on a majority before they respond, whereas
+PySyncObj keeps its log in memory. Each peer runs with its default settings and with tuned ones, and the
+faster of the two counts. The first run builds library_member.go from Debian's packages.
 
     .venv/bin/python benchmarks/library_calls.py
+    .venv/bin/python benchmarks/library_calls.py --pysyncobj --callers 1 100 1000
     .venv/bin/python benchmarks/library_calls.py --load pydantic --callers 100 1000
     .venv/bin/python benchmarks/library_calls.py --callers 100 --rounds 1 --checkout ../before
     .venv/bin/python benchmarks/library_calls.py --no-hashicorp --previous ../before/.venv/bin/python
@@ -41,6 +42,9 @@ MEMBER = (sys.executable, str(Path(__file__).with_name("library_member.py")))
 WARM_UP_SECONDS = 0.3
 PREVIOUS = "previous"
 HASHICORP, BATCHING = "hashicorp/raft", "hashicorp/raft, large batches"
+PYSYNCOBJ, TUNED = "PySyncObj", "PySyncObj, tuned"
+PEERS = {HASHICORP: (HASHICORP, BATCHING), PYSYNCOBJ: (PYSYNCOBJ, TUNED)}
+"""The programs of each peer, which differ in their settings."""
 
 
 class Result(NamedTuple):
@@ -130,8 +134,8 @@ async def compare(
 
 
 def show(results: Rounds, names: list[str], ours: list[str], loads: list[int]) -> None:
-    """Print the tables, with the ratios to the previous release and to the faster hashicorp/raft."""
-    compared = ours if HASHICORP in names else []
+    """Print the tables, with the ratios to the previous release and to the faster program of each peer."""
+    measured = [peer for peer in PEERS if peer in names]
     for heading, field, unit in (
         ("callers: rate", "rate", "/s"),
         ("callers: CPU time per call", "cpu", "µs"),
@@ -142,15 +146,14 @@ def show(results: Rounds, names: list[str], ours: list[str], loads: list[int]) -
             row = [f"{callers:,}", *(rounded(median(value), unit) for value in values.values())]
             if PREVIOUS in names:
                 row.append(ratio_of_rounds(values["Oarlock"], values[PREVIOUS]))
-            if compared:
+            for peer in measured:
                 _, faster = max(
-                    (median(each.rate for each in results[name, callers]), name)
-                    for name in (HASHICORP, BATCHING)
+                    (median(each.rate for each in results[name, callers]), name) for name in PEERS[peer]
                 )
-                row += [ratio_of_rounds(values[name], values[faster]) for name in compared]
+                row += [ratio_of_rounds(values[name], values[faster]) for name in ours]
             rows.append(row)
         ratios = [f"Oarlock / {PREVIOUS}"] if PREVIOUS in names else []
-        ratios += [f"{name} / faster hashicorp/raft" for name in compared]
+        ratios += [f"{name} / faster {peer}" for peer in measured for name in ours]
         print_table([heading, *names, *ratios], rows)
 
 
@@ -203,7 +206,7 @@ def main() -> None:
         member = str(options.hashicorp or peers.hashicorp_raft())
         programs |= {HASHICORP: (member, "default"), BATCHING: (member, "batching")}
     if options.pysyncobj:
-        programs["PySyncObj"] = (*MEMBER, "pysyncobj")
+        programs |= {PYSYNCOBJ: (*MEMBER, "pysyncobj"), TUNED: (*MEMBER, "pysyncobj-tuned")}
     programs = {name: (*command, options.load) for name, command in programs.items()}
     results = asyncio.run(
         compare(programs, options.callers, options.seconds, options.rounds, options.snapshots)

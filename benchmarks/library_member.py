@@ -1,6 +1,6 @@
 """A replicated counter or shop on Oarlock or PySyncObj: one of the three processes of library_calls.py.
 
-    library_member.py asyncio|uvloop|pysyncobj LOAD DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...
+    library_member.py asyncio|uvloop|pysyncobj|pysyncobj-tuned LOAD DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...
 
 Once a leader is elected, each member prints ``leader: true`` or ``leader: false``. For each input line
 ``CALLERS SECONDS``, the leader then runs a load, and prints the number of completed calls, the growth of the
@@ -29,6 +29,11 @@ import oarlock
 ELECTION_TIMEOUT = 60.0
 ORDERS = 10_000
 """The callers place this many different orders in turn, so that the state has the same size at any rate."""
+PYSYNCOBJ_SETTINGS = {
+    "pysyncobj": {},
+    "pysyncobj-tuned": {"appendEntriesUseBatch": False, "autoTickPeriod": 0.001},
+}
+"""By default, PySyncObj sends a batch ten times a second. Tuned, it sends each command at once."""
 
 
 class Counter(oarlock.StateMachine):
@@ -154,12 +159,13 @@ async def run_oarlock(load: str, directory: str, own: str, addresses: list[str])
             print(sum(calls), after - before, elapsed, flush=True)
 
 
-def run_pysyncobj(own: str, addresses: list[str]) -> None:
-    from pysyncobj import SyncObj, replicated
+def run_pysyncobj(settings: dict[str, Any], own: str, addresses: list[str]) -> None:
+    from pysyncobj import SyncObj, SyncObjConf, replicated
 
     class Replicated(SyncObj):
         def __init__(self) -> None:
-            super().__init__(own, [address for address in addresses if address != own])
+            others = [address for address in addresses if address != own]
+            super().__init__(own, others, SyncObjConf(bindAddress=own, **settings))
             self.value = 0
 
         @replicated
@@ -199,8 +205,8 @@ def call_pysyncobj(counter: Any, callers: int, end: float) -> int:
 
 
 def main(variant: str, load: str, directory: str, own: str, addresses: str) -> None:
-    if variant == "pysyncobj":
-        run_pysyncobj(own, addresses.split(","))
+    if variant in PYSYNCOBJ_SETTINGS:
+        run_pysyncobj(PYSYNCOBJ_SETTINGS[variant], own, addresses.split(","))
     else:
         run = uvloop.run if variant == "uvloop" else asyncio.run
         run(run_oarlock(load, directory, own, addresses.split(",")))
