@@ -10,8 +10,8 @@ It needs FastAPI, uvicorn and SQLAlchemy. Start three servers, each in its own t
 
 Then try the requests at http://127.0.0.1:8001/docs, and watch `curl -N 127.0.0.1:8002/feed`.
 
-`SECRET` keeps others out of the cluster, `PAY_SECONDS` is the time to pay an order, and `WEB_CONCURRENCY` is
-the number of uvicorn's workers. The service does not authenticate its customers.
+`SECRET` keeps others out of the cluster, and `PAY_SECONDS` is the time to pay an order. With uvicorn's
+`--workers`, the workers of a server share its member. The service does not authenticate its customers.
 """
 
 import asyncio
@@ -72,10 +72,6 @@ async def keep_feed(replica: oarlock.Replica[Shop]) -> None:
         pass
 
 
-async def watch_member(replica: oarlock.Replica[Shop]) -> None:
-    raise await replica.failed
-
-
 @asynccontextmanager
 async def essential_tasks() -> AsyncIterator[asyncio.TaskGroup]:
     """Run background tasks, and exit if one of them fails, so that the supervisor restarts the server."""
@@ -97,11 +93,10 @@ async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, oarlock.Replica[Shop
         initial_cluster=os.environ["PEERS"],
         secret=os.environ.get("SECRET"),
         build=os.environ.get("GIT_SHA"),
-        shared=int(os.environ.get("WEB_CONCURRENCY", "1")) > 1,
+        shared=True,
     )
     async with replica, essential_tasks() as group:
         tasks = [
-            group.create_task(watch_member(replica)),
             group.create_task(every_second(lambda: empty_outbox(replica))),
             group.create_task(every_second(lambda: expire_orders(replica))),
             group.create_task(keep_feed(replica)),

@@ -79,9 +79,16 @@ def test_a_refusal_invites_no_retry_and_changes_nothing(client):
     assert client.get("/books").json() == books
 
 
-def test_a_bug_in_a_command_invites_no_retry(client, monkeypatch):
-    monkeypatch.setattr(Shop, "_record", lambda *_: {}["typo"])
-    assert post(client, "/orders", TWO_OARS).status_code == 422
+class BuggyShop(Shop, version=3):
+    def _record(self, *arguments):
+        raise KeyError("typo")
+
+
+def test_a_bug_in_a_command_invites_no_retry(start, monkeypatch):
+    monkeypatch.setattr(service, "Shop", BuggyShop)
+    with start() as client:
+        answer = post(client, "/orders", TWO_OARS)
+    assert (answer.status_code, answer.json()) == (422, {"detail": "the request has failed"})
 
 
 def test_an_order_expires_while_the_service_is_down(start, monkeypatch):

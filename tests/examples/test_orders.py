@@ -29,7 +29,7 @@ import pytest
 
 from oarlock.server.processes import HOST, PortReservation
 from tests.examples.test_bank_storm import run
-from tests.polling import PATIENCE, eventually, until
+from tests.polling import PATIENCE, eventually
 from tests.settings import seed_or
 from tests.shared_member import command_of, has_ended, member_in
 from tests.test_docs import ROOT, blocks
@@ -38,7 +38,7 @@ EXAMPLE = ROOT / "examples/orders"
 RANDOM = random.Random(seed_or(1))
 ROUNDS = int(os.environ.get("ROUNDS", "0"))
 WORKERS = int(os.environ.get("WORKERS", "1"))
-VICTIMS = ["a server", "all servers", *(["a worker", "a member"] if WORKERS > 1 else [])]
+VICTIMS = ["a server", "all servers", "a member", *(["a worker"] if WORKERS > 1 else [])]
 CUSTOMERS = 6
 PRICE, STOCK = Decimal("19.90"), 1_000_000
 
@@ -269,7 +269,7 @@ async def test_no_order_is_lost_or_doubled_whatever_is_killed(servers: list[Serv
 
 
 @pytest.mark.processes
-async def test_a_server_exits_when_its_member_fails_and_recovers_at_its_restart(tmp_path: Path) -> None:
+async def test_a_server_restarts_its_member_when_that_fails(tmp_path: Path) -> None:
     deposit = {"customer": "ann", "amount": "5"}
     with contextlib.closing(PortReservation()) as ports:
         server = Server("a", tmp_path, ports.take(), f"a=http://{HOST}:{ports.take()}", workers=1)
@@ -278,12 +278,11 @@ async def test_a_server_exits_when_its_member_fails_and_recovers_at_its_restart(
             async with httpx2.AsyncClient(timeout=PATIENCE, trust_env=False) as http:
                 customers = Customers([server], http)
                 await customers.ask("POST", "/deposits", deposit)
-                resource.prlimit(server.process.pid, resource.RLIMIT_FSIZE, (0, 0))  # Every write fails.
-                retrying = asyncio.create_task(customers.ask("POST", "/deposits", deposit))
-                await until(lambda: server.process.poll() is not None)
-                assert server.process.returncode == 1
-                server.start()
-                await retrying
+                failing = member_in(server.data)
+                resource.prlimit(failing, resource.RLIMIT_FSIZE, (0, 0))  # Every write fails.
+                await customers.ask("POST", "/deposits", deposit)
+                assert member_in(server.data) not in (failing, None)
                 assert (await customers.ask("GET", "/books")).json()["credit"] == {"ann": "10.00"}
         finally:
             server.kill()
+            await server.kill_shared_member()
