@@ -1,6 +1,6 @@
 """Measure the disk space that a member on SQLite takes, as a multiple of the size of its database.
 
-    python benchmarks/sqlite_disk.py --megabytes 200 --directory /var/tmp
+    python benchmarks/sqlite_disk.py --megabytes 100 --directory /var/tmp
 
 Three members run in this process, and a thread keeps adding up the blocks of each data directory. Open files
 that have no name count, too, which needs Linux. The archive has no budget, so it only has what a stop holds.
@@ -38,7 +38,9 @@ class Documents(oarlock.SqliteMachine):
 
     @oarlock.command
     def rewrite(self, first: int, last: int) -> None:
-        self.db.execute("update documents set body = randomblob(1000) where id between ? and ?", (first, last))
+        self.db.execute(
+            "update documents set body = randomblob(1000) where id between ? and ?", (first, last)
+        )
 
     @oarlock.query
     def catch_up(self) -> None:
@@ -145,7 +147,7 @@ def measure(cluster: Cluster, rows: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--megabytes", type=int, default=200)
+    parser.add_argument("--megabytes", type=int, default=100)
     parser.add_argument("--directory", help="where to put the data directories")
     options = parser.parse_args()
     logging.disable(logging.WARNING)

@@ -3,7 +3,7 @@
     python benchmarks/sqlite_restart.py --megabytes 200 2000 --directory /var/tmp
 
 The member restarts after a write, and then without one. A start ends with the answer to its first query. The
-directory needs five times the size of the database. This needs Linux, and also runs on Oarlock 0.8.
+directory needs six times the size of the database. This needs Linux, and also runs on Oarlock 0.8.
 """
 
 from __future__ import annotations

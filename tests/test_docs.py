@@ -97,6 +97,14 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
     assert [name(page) for page in DOCUMENTS if page not in reached] == []
 
 
+def test_the_list_of_all_pages_is_complete() -> None:
+    """It leads to the pages on the internals through their directories, and to every other page by name."""
+    contents = ROOT / "docs/contents.md"
+    listed = {(contents.parent / to).resolve() for to, _ in LINK.findall(contents.read_text())}
+    internals = {page for page in DOCUMENTS if "internals" in page.parts and page.parent in listed}
+    assert sorted(map(name, set(DOCUMENTS) - listed - internals)) == ["README.md", "docs/contents.md"]
+
+
 def commands(path: Path) -> list[str]:
     """The calls of `oarlock` in a page's shell examples and inline code."""
     text = path.read_text()

@@ -311,7 +311,7 @@ async def test_the_till_moves_to_cents_before_its_first_command(reader: Reader) 
 
 @plain_only
 async def test_the_bank_keeps_its_old_behavior_until_the_switch(reader: Reader) -> None:
-    await reader.run(examples("guide/library/deploy")[3])
+    await reader.run(examples("guide/library/deploy-objects")[1])
     bank = reader.names["Bank"]()
     with at_version(1):
         bank.pay_in("ann", 70)
@@ -334,7 +334,7 @@ async def test_the_shop_with_a_renamed_and_a_removed_field_reads_its_orders(read
 
     async with reader.member(Shop()) as replica:
         await replica.submit(Shop.place)
-    await reader.run(examples("guide/library/deploy")[2], oarlock=oarlock, pydantic=pydantic)
+    await reader.run(examples("guide/library/deploy-objects")[0], oarlock=oarlock, pydantic=pydantic)
     async with reader.member(shop := reader.names["Shop"]()):
         assert shop.orders[1].model_dump() == {"buyer": "ann"}
 
@@ -364,7 +364,7 @@ async def test_the_bank_skips_the_entry_that_has_stopped_it(
         with pytest.raises(oarlock.Stopped):
             await replica.submit(Growing.grow)
     marker = re.findall(r'skip=\["(.*?)"\]', caplog.text)[0]
-    *_, skip = examples("guide/library/deploy")
+    *_, skip = examples("guide/library/deploy-objects")
     # The example omits the body of the class, so it inherits one.
     skip = skip.replace("1234:0a1b2c3d", marker).replace("oarlock.StateMachine", "Growing")
     await reader.run(skip, Growing=Growing)
