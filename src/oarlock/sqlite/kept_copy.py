@@ -7,9 +7,11 @@ leaves either an unchanged file, or none that a start would trust.
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import sqlite3
+import sys
 import time
 from contextlib import closing, suppress
 from functools import partial
@@ -33,6 +35,10 @@ _BACKDATED_NANOSECONDS = 2 * 10**9
 """The file's time is set back, so that even a file system with coarse times shows any later write."""
 _RETRIES, _RETRY_SECONDS = 100, 0.02
 """A stop has cancelled all captures and slow queries, but their threads need a moment to notice that."""
+_COLLECTIONS = 4 if "free-threading" in sys.version else 0
+"""Free-threaded Python leaves a dead object to the thread that has created it, which may sleep for ever. A
+closed connection then keeps its lock, because its cached statements still exist. A garbage collection frees
+such objects, but only one level of them: the cache, its entries, or their statements."""
 
 
 class _FileState(msgspec.Struct, frozen=True):
@@ -121,12 +127,14 @@ def keep(copy: WorkingCopy, snapshot: str, engine: str) -> None:
 
 def _make_plain_once_unused(path: Path) -> None:
     """Wait for the other connections to close. SQLite's busy timeout does not apply here."""
-    for _ in range(_RETRIES):
+    for attempt in range(_RETRIES):
         try:
             return _make_plain(path)
         except sqlite3.Error as error:
             if code_of(error) != sqlite3.SQLITE_BUSY:
                 raise
+        if attempt < _COLLECTIONS:
+            gc.collect()
         time.sleep(_RETRY_SECONDS)
     _make_plain(path)
 
