@@ -53,6 +53,8 @@ class Condition(NamedTuple):
     cluster: Cluster
     add_steps: Callable[[Transaction], None]
     is_optional: bool
+    thread: threading.Thread
+    """The thread of the block. One that starts inside it may inherit the context, and outlast the block."""
 
 
 _condition: ContextVar[Condition | None] = ContextVar("oarlock.celery.condition", default=None)
@@ -67,11 +69,19 @@ def publishing_with(
     Args:
         is_optional: Whether to omit a task in silence if a condition fails, instead of raising.
     """
-    token = _condition.set(Condition(cluster, add_steps, is_optional))
+    token = _condition.set(Condition(cluster, add_steps, is_optional, threading.current_thread()))
     try:
         yield
     finally:
         _condition.reset(token)
+
+
+def _condition_for(cluster: Cluster) -> Condition | None:
+    """Return the condition under which the calling thread publishes to a cluster, if there is one."""
+    condition = _condition.get()
+    if condition is None or condition.cluster is not cluster:
+        return None
+    return condition if condition.thread is threading.current_thread() else None
 
 
 def _is_broadcast() -> bool:
@@ -188,9 +198,7 @@ class Publisher:
     ) -> bool:
         """Store a message. Return False if it turns out to have neither a queue nor a subscriber."""
         envelope, delay, priority = message.envelope, message.delay, message.priority
-        condition = _condition.get() if message.is_durable else None
-        if condition is not None and condition.cluster is not self.cluster:
-            condition = None
+        condition = _condition_for(self.cluster) if message.is_durable else None
         if condition is None and len(queues) == 1 and not channels:
             queues[0].within(timeout, fail_fast=fail_fast).put(envelope, delay=delay, priority=priority)
             return True

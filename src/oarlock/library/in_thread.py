@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextvars import Context
 from typing import TypeVar, TypeVarTuple
 
 T = TypeVar("T")
@@ -16,8 +17,10 @@ async def in_thread(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
     Python shuts down its executors when the main thread exits, although a replica may still run in another
     thread.
     """
+    loop = asyncio.get_running_loop()
     try:
-        call = asyncio.get_running_loop().run_in_executor(None, function, *arguments)
+        # On free-threaded Python, a new thread of the program's executor would keep this context for ever.
+        call = Context().run(loop.run_in_executor, None, function, *arguments)
     except RuntimeError:
         return function(*arguments)
     return await call

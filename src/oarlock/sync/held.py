@@ -17,6 +17,7 @@ import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
+from contextvars import Context
 from functools import partial
 from types import MethodType
 from typing import TYPE_CHECKING, Any, ClassVar, Self
@@ -221,4 +222,5 @@ class Held(Block):
 
 
 def _report(on_lost: OnLost) -> None:
-    threading.Thread(target=call_blocking, args=[on_lost], name="oarlock.on_lost", daemon=True).start()
+    thread = threading.Thread(target=call_blocking, args=[on_lost], name="oarlock.on_lost", daemon=True)
+    Context().run(thread.start)  # On free-threaded Python, it would inherit the context of this task.

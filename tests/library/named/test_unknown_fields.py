@@ -6,6 +6,7 @@ import asyncio
 import gc
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from dataclasses import dataclass, field, make_dataclass, replace
 from typing import TypedDict
 
@@ -167,14 +168,28 @@ def test_a_worker_warns_of_a_field_that_it_ignores(oarlock_member, caplog):
 def test_only_the_block_of_a_job_cannot_write_copies_of_its_item(oarlock_member):
     cluster.queue("in", NewUser).put(ANN)
     out = cluster.queue("out", User)
-    with cluster.queue("in", User).take(timeout=0) as job, ThreadPoolExecutor() as pool:
-        with refused():
-            out.put(replace(job.item, name="bob"))
-        out.put(job.item)
-        cluster.queue("names", str).put(job.item.name)
-        pool.submit(out.put, User("from another thread")).result()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(int).result()  # Its thread starts outside the block.
+        with cluster.queue("in", User).take(timeout=0) as job:
+            with refused():
+                out.put(replace(job.item, name="bob"))
+            out.put(job.item)
+            cluster.queue("names", str).put(job.item.name)
+            pool.submit(out.put, User("from another thread")).result()
     out.put(User("afterwards"))
     assert out.size() == 3
+
+
+def test_a_thread_that_inherits_its_context_belongs_to_a_job_until_that_ends(oarlock_member):
+    cluster.queue("in", NewUser).put(ANN)
+    out = cluster.queue("out", User)
+    with ThreadPoolExecutor(1) as pool:
+        with cluster.queue("in", User).take(timeout=0) as job:
+            inherited = copy_context()  # Free-threaded Python gives this to a thread that starts here.
+            with refused():
+                pool.submit(inherited.run, out.put, replace(job.item, name="bob")).result()
+        pool.submit(inherited.run, out.put, User("afterwards")).result()
+    assert out.size() == 1
 
 
 async def test_only_the_task_of_a_job_cannot_write_copies_of_its_item(members):
