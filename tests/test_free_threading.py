@@ -22,10 +22,10 @@ from oarlock.celery.publishing import publishing_with
 from oarlock.host.concurrency.threads import start_thread
 from oarlock.library.in_thread import in_thread
 from oarlock.server.processes import HOST, PortReservation
-from oarlock.sqlite.kept_copy import MARKER
 from oarlock.sync import held
 from tests.polling import PATIENCE
 from tests.sqlite.members import Bank
+from tests.sqlite.test_restarts import kept
 
 caller: ContextVar[str] = ContextVar("caller", default="nobody")
 
@@ -35,12 +35,12 @@ async def test_a_stop_keeps_a_database_whose_statements_belong_to_sleeping_threa
     with closing(PortReservation()) as ports, ThreadPoolExecutor(1) as sleeper:
         bank, cluster = Bank(), f"a=http://{HOST}:{ports.take()}"
         async with oarlock.Replica(
-            bank, name="a", data_dir=tmp_path, initial_cluster=cluster, request_timeout=PATIENCE
+            bank, name="a", data_dir=tmp_path / "a", initial_cluster=cluster, request_timeout=PATIENCE
         ) as replica:
             await replica.submit(Bank.transfer, "ann", "bob", 5)
             assert await replica.query(Bank.last_id) == 1
             assert (await asyncio.wrap_future(sleeper.submit(bank.balances)))["ann"] == 995
-    assert list(tmp_path.glob(f"sqlite/*/{MARKER}"))
+    assert kept(tmp_path) is not None
 
 
 def test_a_thread_of_oarlock_has_nothing_of_the_call_that_has_started_it() -> None:
