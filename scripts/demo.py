@@ -1,6 +1,6 @@
 """Run examples/box_office.py in three processes, kill them under load, and verify every ticket.
 
-Usage: make demo
+Usage: make demo, or python scripts/demo.py
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
+import subprocess
 import sys
 import tempfile
 import time
@@ -61,7 +62,9 @@ class Cluster:
                     stdout=asyncio.subprocess.PIPE,
                     stderr=log,
                     limit=LINE_BYTES_MAX,
-                    start_new_session=True,  # so that Ctrl-C only reaches this script
+                    # Ctrl-C must only reach this script. The first is for Unix, and the second for Windows.
+                    start_new_session=True,
+                    creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
                 )
             self.readers[name] = asyncio.create_task(self.read(name, self.processes[name].stdout))
             self.unanswered[name] = 0

@@ -20,6 +20,9 @@ monotonic: Callable[[], float] = (
     partial(time.monotonic) if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
 )
 
+_RESOLUTION = time.get_clock_info("monotonic").resolution
+_STEP = _RESOLUTION if _RESOLUTION >= 0.001 else 0.0
+
 _SUSPEND_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC_RAW", None))
 """The clock that continues during a suspend: BOOTTIME on Linux, MONOTONIC_RAW on macOS."""
 _JITTER_SECONDS = 0.01
@@ -29,12 +32,20 @@ _ignoring_threads: list[int] = []
 
 @contextmanager
 def ignoring_suspends() -> Iterator[None]:
-    """Let `suspended` return 0 in this thread, which runs on virtual time."""
+    """Let `suspended` and `clock_step` return 0 in this thread, which runs on virtual time."""
     _ignoring_threads.append(thread := get_ident())
     try:
         yield
     finally:
         _ignoring_threads.remove(thread)
+
+
+def clock_step() -> float:
+    """Return by how many seconds `monotonic` may be behind: 1/64 on Windows before Python 3.13, otherwise 0.
+
+    The difference of two readings may be wrong by as much, in either direction.
+    """
+    return 0.0 if _ignoring_threads and get_ident() in _ignoring_threads else _STEP
 
 
 def suspended() -> float:

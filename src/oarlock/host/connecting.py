@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from itertools import chain, zip_longest
 
 from oarlock.host.lookups import AddressInfo
+from oarlock.host.sockets import socket_towards, with_errno
 
 HEAD_START_SECONDS = 0.25
 """How long an attempt may take before the next address is tried beside it (RFC 8305, section 5)."""
@@ -75,7 +76,7 @@ async def _connect(address: AddressInfo, seconds: float | None) -> socket.socket
     """Return the socket once it is connected, or the error."""
     family, kind, protocol, _, place = address
     try:
-        raw = socket.socket(family, kind, protocol)
+        raw = socket_towards(family, kind, protocol, str(place[0]))
         try:
             raw.setblocking(False)
             async with asyncio.timeout(seconds):
@@ -85,7 +86,7 @@ async def _connect(address: AddressInfo, seconds: float | None) -> socket.socket
             raise
     except OSError as error:
         silence = TimeoutError(errno.ETIMEDOUT, f"no answer within {seconds or 0:g} s")
-        return error.with_traceback(None) if str(error) else silence
+        return with_errno(error).with_traceback(None) if str(error) else silence
     return raw
 
 

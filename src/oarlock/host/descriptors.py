@@ -25,8 +25,10 @@ _SOFT_LIMITS = (1 << 20, 10_240)
 
 def raise_limit() -> None:
     """Raise the soft limit of open files to the hard limit, as Go programs such as etcd do."""
-    import resource
-
+    try:
+        import resource
+    except ImportError:  # Windows has no such limit.
+        return
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for enough in _SOFT_LIMITS:
         wanted = enough if hard == resource.RLIM_INFINITY else min(enough, hard)

@@ -1,4 +1,4 @@
-"""Lets Windows import the modules that lock files, so that clients and members in memory work there."""
+"""Lets Windows import the modules that use `fcntl`, and refuses what cannot work there."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ except ImportError:
     fcntl = None  # type: ignore[assignment]
 
 
-def require_unix(what: str = "a member's data directory") -> None:
+def require_unix(what: str, way_out: str = "use WSL") -> None:
     """Raise `UsageError` on Windows."""
     if fcntl is None:
-        raise UsageError(f"{what} needs Linux or macOS: on Windows, use WSL")
+        raise UsageError(f"{what} needs Linux or macOS: on Windows, {way_out}")

@@ -13,6 +13,7 @@ import msgspec
 
 from oarlock.errors import Stopped, UsageError
 from oarlock.host.addresses import advertised_urls
+from oarlock.host.clock import clock_step
 from oarlock.host.unix import require_unix
 from oarlock.host.web_servers import unless_server_stops
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
@@ -275,7 +276,10 @@ class Replica(ClusterHandle[M]):
     def _create_access(self, assembly: Assembly, shared: bool) -> MemberAccess:
         if not shared:
             return LocalAccess(self._adapter, assembly)
-        require_unix("a shared Replica")
+        require_unix(
+            "shared=True",
+            "run the member in one process and `oarlock.connect` in the others, or use WSL",
+        )
         from oarlock.library.shared.access import SharedAccess  # imported on first use, because it needs Unix
 
         return SharedAccess(self._adapter, assembly)
@@ -523,6 +527,7 @@ def _core_config(
         unwatched_interval=UNWATCHED_INTERVAL if may_batch else 0.0,
         early_bytes_max=EARLY_BYTES_MAX,
         lease_reads=lease_reads,
+        clock_step=clock_step(),
     )
 
 

@@ -21,7 +21,8 @@ from oarlock.runtime.runtime import Runtime
 GC_THRESHOLDS = (50_000, 25, 100)
 """Requests form no reference cycles, so the collector rarely has to run. See also `oarlock.host.garbage`."""
 
-_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+_STOP_SIGNALS = [getattr(signal, name) for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name)]
+"""SIGBREAK is Windows' Ctrl-Break, the only signal that a program there can send to just one child."""
 _RETRY_SECONDS = 0.1
 
 

@@ -84,6 +84,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     `election_timeout`."""
     clock_drift_bound: float = 0.1
     """Maximum relative drift between the clocks of two members, for `lease_reads`."""
+    clock_step: float = 0.0
+    """Seconds by which a reading of this member's clock may be behind, because it advances in steps. As the
+    leader, the member ends its read lease that much earlier. As a follower, it waits that much longer."""
     disk_stall_timeout: float | None = None
     """Seconds after which a pending write marks the disk as stalled. A member with a stalled disk transfers
     leadership and does not campaign. The default is the election timeout."""
@@ -117,6 +120,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             "spare_interval",
             "unwatched_interval",
             "clock_interval",
+            "clock_step",
             "pause_tolerance",
         ):
             if not getattr(self, name) >= 0:

@@ -47,7 +47,7 @@ class ElectionTimer:
         """End of the period in which a candidate retries elections quickly, as there is probably no leader. A
         candidate uses the short retry interval for at most one election timeout, in case there is a leader
         after all."""
-        self.lease_granted_until = now + config.election_timeout if config.lease_reads else -math.inf
+        self.lease_granted_until = self._end_of_lease(now) if config.lease_reads else -math.inf
         """Until this time, a leader may rely on this member to reject other candidates (6.4.1). After a
         restart, the member must assume that it granted a lease just before it stopped."""
 
@@ -81,7 +81,10 @@ class ElectionTimer:
         """Record a message from the current leader."""
         self.heard_leader_at = now
         if self._config.lease_reads:
-            self.lease_granted_until = now + self._config.election_timeout
+            self.lease_granted_until = self._end_of_lease(now)
+
+    def _end_of_lease(self, now: float) -> float:
+        return now + self._config.election_timeout + self._config.clock_step
 
     def lost_leader(self, now: float, may_stand: bool) -> None:
         """Record that the leader appears to be down, and shorten the timeout."""
@@ -117,5 +120,5 @@ class ElectionTimer:
 
     def _wait(self, now: float, shortest: float, may_stand: bool) -> None:
         """Pick a random timeout between `shortest` and 2 × `shortest`, to avoid split votes."""
-        wait = shortest * (1 + self._random.random())
+        wait = shortest * (1 + self._random.random()) + self._config.clock_step
         self.deadline = now + wait if may_stand else math.inf

@@ -67,7 +67,7 @@ def has_lease(raft: Raft) -> bool:
     leading = leading_of(raft)
     if not raft.config.lease_reads or leading.lease_given_up:
         return False
-    length = raft.config.election_timeout * (1 - raft.config.clock_drift_bound)
+    length = raft.config.election_timeout * (1 - raft.config.clock_drift_bound) - raft.config.clock_step
     return raft.now < leading.lease_from + length
 
 

@@ -13,6 +13,7 @@ from collections.abc import Callable
 import msgspec
 
 from oarlock.errors import Busy, NotLeader, RequestTimeout, Stopped
+from oarlock.host.clock import clock_step
 from oarlock.raft import Index, Raft
 from oarlock.runtime.deadlines import DeadlineTimer, report
 
@@ -50,7 +51,10 @@ class Reads:
         self._confirmed: list[tuple[Index, float, list[_Read]]] = []
         """Groups of reads that wait for their read index to be applied, with the time of each request."""
         self.fresh_at = -math.inf
-        """The local state includes everything that was committed before this time, on the core's clock."""
+        """The local state includes everything that was committed before this time, on the core's clock.
+
+        It is one `clock_step` early, because the reading with which it is compared may be that far behind.
+        """
         self.has_had_log = False
         """Whether `committed` has released a read, so that the log was once up to date."""
         self.late = 0
@@ -108,7 +112,7 @@ class Reads:
         ready = [item for item in self._confirmed if item[0] <= index]
         self._confirmed = [item for item in self._confirmed if item[0] > index]
         for _, asked, waiters in ready:
-            self.fresh_at = max(self.fresh_at, asked)
+            self.fresh_at = max(self.fresh_at, asked - clock_step())
             for waiter in waiters:
                 self._finish(waiter, None)
 

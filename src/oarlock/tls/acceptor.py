@@ -23,6 +23,7 @@ from typing import Any, cast
 
 from oarlock.host.descriptors import is_in_reserve
 from oarlock.host.forks import keep_connection_from_children
+from oarlock.host.listening import Port
 from oarlock.tls.contexts import RenewedContext
 from oarlock.tls.error_messages import reason
 from oarlock.tls.secret import DISTRUSTS_US, NO_SECRET, SecretContext
@@ -129,7 +130,7 @@ class Acceptor:
             await asyncio.sleep(0)
 
 
-async def stop_listening(servers: Collection[asyncio.Server]) -> None:
+async def stop_listening(servers: Collection[Port]) -> None:
     """Close the ports.
 
     When this function returns, every accepted connection has an asyncio protocol, through which it can be

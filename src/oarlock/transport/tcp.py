@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 import ssl
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
@@ -20,7 +19,9 @@ from random import Random
 from oarlock.errors import UsageError
 from oarlock.host.addresses import Address, format_host, parse_peer_url
 from oarlock.host.forks import keep_from_children
+from oarlock.host.listening import Port, open_port
 from oarlock.host.malloc_tuning import raise_mmap_threshold
+from oarlock.host.sockets import describe_errno
 from oarlock.raft.backlog import HEARTBEATS, overtake
 from oarlock.raft.messages import AppendEntries, Message
 from oarlock.raft.types import Member, NodeId
@@ -118,7 +119,7 @@ class TcpTransport(BaseTransport[_Addresses]):
             self.handshaker, lambda: self._own_urls, ssl_client, random, queue_bytes_max, silence_max
         )
         self._inbound = InboundHandler(self, silence_max)
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[Port] = []
         self._acceptors: list[Acceptor] = []
         self._silence_timer: asyncio.TimerHandle | None = None
         self._running = False
@@ -285,7 +286,6 @@ class TcpTransport(BaseTransport[_Addresses]):
             UsageError: a listen address is in use, not local, or not permitted.
         """
         raise_mmap_threshold()
-        loop = asyncio.get_running_loop()
         for host, port, context in self._listen:
             accept: Callable[[], asyncio.Protocol] = self._inbound.accept
             if context is not None:
@@ -294,7 +294,7 @@ class TcpTransport(BaseTransport[_Addresses]):
                 accept = acceptor = Acceptor(context, accept, HANDSHAKE_SECONDS_MAX, refusal)
                 self._acceptors.append(acceptor)
             try:
-                server = await loop.create_server(accept, host, port, backlog=128)
+                server = await open_port(accept, host, port, backlog=128)
             except OSError as error:
                 await self._stop_listening()
                 raise UsageError(
@@ -456,7 +456,7 @@ def listen_problem(error: OSError) -> str:
     """Describe a bind error without asyncio's text, which repeats the address."""
     if error.errno == errno.EADDRINUSE:
         return "the port is in use by another process"
-    return os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
+    return describe_errno(error.errno) if error.errno and error.errno > 0 else str(error)
 
 
 def _has_several_with_entries(batch: list[Message]) -> bool:

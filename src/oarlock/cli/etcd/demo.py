@@ -32,7 +32,7 @@ def demo_command(check: bool, lab: bool, no_browser: bool) -> int:
 
     The members' data is kept in a temporary directory, which is removed on exit.
     """
-    require_unix("the demo")
+    require_unix("the demo of the etcd server", "use WSL, or try `oarlock lab`")
     with temporary_directory("demo") as name:
         if check:
             from oarlock.cli.etcd.demo_check import check_cluster

@@ -60,7 +60,7 @@ class _ServeCommand(click.Command):
 @click.command("serve", cls=_ServeCommand)
 def serve_command(flags: tuple[str, ...]) -> int:
     """Run one member of a cluster until SIGTERM or Ctrl-C."""
-    require_unix("a member")
+    require_unix("the etcd server", "use WSL, or `oarlock replica serve`, which has locks and queues")
     from oarlock.server.serve import run
     from oarlock.server.settings import load_settings
     from oarlock.server.transient_errors import is_transient

@@ -14,7 +14,6 @@ from oarlock.cli.flags import command
 from oarlock.cli.options import Decorator, json_option
 from oarlock.cli.runners import run_async
 from oarlock.errors import IncompatibleCode, OarlockError, OutcomeUnknown, RequestTimeout, UsageError
-from oarlock.host.unix import require_unix
 
 if TYPE_CHECKING:
     from oarlock.library.config_files import MemberFile
@@ -122,7 +121,6 @@ def _serve(
     auto_replace. New certificates and tokens in the file take effect without a restart. If a new
     file does not work, the member keeps the previous one, and `oarlock replica status` says why.
     """
-    require_unix("a member")
     from oarlock.ready.member import run
     from oarlock.server.transient_errors import is_transient
 

@@ -12,7 +12,6 @@ from oarlock.cli.flags import command
 from oarlock.cli.replica.cluster import DIRECTORY, FILE
 from oarlock.errors import IncompatibleCode
 from oarlock.host.text_files import read_text
-from oarlock.host.unix import require_unix
 
 
 @command("tie-breaker")
@@ -50,7 +49,6 @@ def tie_breaker_command(
       oarlock replica tie-breaker --name c --data-dir data --secret-file secret.txt \\
         --initial-cluster a=http://10.0.0.1:7001,b=http://10.0.0.2:7001,c=http://10.0.0.3:7001
     """
-    require_unix("a member")
     from oarlock.ready.tie_breaker import run
 
     secret = [read_text(path) for path in secret_file] or os.environ.get("OARLOCK_SECRET")

@@ -35,7 +35,13 @@ _PAUSE_SECONDS = 1.0
 _log = logging.getLogger("oarlock.sync")
 
 
-class _Loop(asyncio.SelectorEventLoop):
+if sys.platform == "win32":  # There, a selector fails with more than 512 sockets.
+    _DefaultLoop = asyncio.ProactorEventLoop
+else:
+    _DefaultLoop = asyncio.SelectorEventLoop
+
+
+class _Loop(_DefaultLoop):
     """An event loop that can still resolve host names after the main thread has exited.
 
     A standard event loop cannot resolve names after the main thread has exited, because name resolution needs

@@ -21,7 +21,7 @@ from types import TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
 from oarlock.errors import LockLost, OarlockError, RequestError, RequestTimeout, UsageError
-from oarlock.host.clock import suspended
+from oarlock.host.clock import clock_step, suspended
 from oarlock.host.concurrency.cleanups import resumes, uninterrupted
 from oarlock.host.concurrency.loop_affinity import running_loop
 from oarlock.host.concurrency.relay import is_inline, relay
@@ -50,6 +50,14 @@ _RELEASED = "it was released at the end of its block"
 
 observers: list[Callable[[Lease], None]] = []
 """Called with each lease that is acquired. The pytest fixture uses this to take leases away."""
+
+
+def trusted_seconds(ttl: float) -> float:
+    """Return for how long a holder considers a renewed lease valid.
+
+    A coarse clock costs two steps: the holder may read the time late, and the leader may have read it early.
+    """
+    return TRUSTED * ttl - 2 * clock_step()
 
 
 class Handle(Protocol):
@@ -199,7 +207,7 @@ class Lease(ABC):
 
     @property
     def _expires(self) -> float:
-        return self._renewed_at + TRUSTED * self._ttl
+        return self._renewed_at + trusted_seconds(self._ttl)
 
     @property
     def _renewal_deadline(self) -> float:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import functools
 import math
-import os
 import ssl as tls
 from collections import deque
 from functools import partial
@@ -20,6 +19,7 @@ from typing import Final
 
 from oarlock.host.connecting import connect_to_first
 from oarlock.host.lookups import AddressInfo, LookupHangs, look_up
+from oarlock.host.sockets import describe_errno
 from oarlock.host.unix_sockets import server_name
 from oarlock.rpc.grpc.client_calls import ClientCall, ClientStream, OnDone, OutgoingCall
 from oarlock.rpc.grpc.deadlines import TimerWheel
@@ -298,7 +298,7 @@ def _error_text(error: OSError) -> str:
         return reason(error)
     if error.errno is None or error.errno <= 0:
         return error.strerror or str(error)
-    return os.strerror(error.errno)
+    return describe_errno(error.errno)
 
 
 def _settle(settled: asyncio.Future[str | None], problem: str | None) -> None:

@@ -23,6 +23,7 @@ from typing import cast
 
 from oarlock.host.descriptors import is_in_reserve
 from oarlock.host.forks import keep_connection_from_children, keep_from_children
+from oarlock.host.listening import Port, open_port
 from oarlock.host.timeouts import wait_for
 from oarlock.host.unix_sockets import bind_socket, remove_socket
 from oarlock.rpc.http2.client_connection import ClientConnection
@@ -240,7 +241,7 @@ class Listener:
         self.received = 0
         self._sent_before = 0  # bytes sent on connections that have closed
         self._accept = accept
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[Port] = []
         self._unix: dict[str, int] = {}
         """The path of each Unix socket, and its inode."""
         self._acceptors: list[Acceptor] = []
@@ -276,11 +277,12 @@ class Listener:
         if ssl is not None:
             accept = acceptor = Acceptor(ssl, accept, self.limits.handshake_timeout, _rejection)
             self._acceptors.append(acceptor)
+        server: Port
         if host.startswith("/"):
             server = await loop.create_unix_server(accept, sock=bind_socket(host), backlog=1024)
             self._unix[host] = os.stat(host).st_ino
         else:
-            server = await loop.create_server(accept, host, port, backlog=1024)
+            server = await open_port(accept, host, port, backlog=1024)
         self._servers.append(server)
         for socket_ in server.sockets:
             keep_from_children(socket_)

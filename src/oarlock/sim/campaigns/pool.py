@@ -118,7 +118,8 @@ class _Worker:
                 await stdin.drain()
                 answer = await stdout.readline()
         except TimeoutError:
-            process.send_signal(signal.SIGABRT)  # the process prints its stack traces and dies
+            # After SIGABRT, the process prints its stack traces and dies. Windows cannot send that.
+            process.send_signal(signal.SIGTERM if sys.platform == "win32" else signal.SIGABRT)
             try:
                 await wait_for(process.wait(), _ABORT_SECONDS)
             except TimeoutError:

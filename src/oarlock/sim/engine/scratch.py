@@ -15,7 +15,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from oarlock.host.unix import fcntl, require_unix
+from oarlock.host.unix import fcntl
 
 _IN_MEMORY = Path("/dev/shm")  # an in-memory file system on Linux
 _PREFIX = "oarlock-sim-"
@@ -32,13 +32,14 @@ class ScratchDirectory(tempfile.TemporaryDirectory[str]):
     """
 
     def __init__(self) -> None:
-        require_unix("the simulator")
         place = _place()
         if place is not None:
             remove_abandoned(place)
         super().__init__(prefix=_PREFIX, dir=place, ignore_cleanup_errors=True)
-        self._held = os.open(self.name, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        fcntl.flock(self._held, fcntl.LOCK_EX)
+        self._held = -1
+        if fcntl is not None:
+            self._held = os.open(self.name, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            fcntl.flock(self._held, fcntl.LOCK_EX)
 
     def cleanup(self) -> None:
         """Remove the directory. Idempotent."""
@@ -67,6 +68,6 @@ def remove_abandoned(place: Path, *, older_than: float = _GRACE_SECONDS) -> None
 
 
 def _place() -> Path | None:
-    if "TMPDIR" in os.environ or not os.access(_IN_MEMORY, os.W_OK | os.X_OK):
+    if fcntl is None or "TMPDIR" in os.environ or not os.access(_IN_MEMORY, os.W_OK | os.X_OK):
         return None
     return _IN_MEMORY if shutil.disk_usage(_IN_MEMORY).free >= _FREE_BYTES_MIN else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sys
 from argparse import ArgumentParser, ArgumentTypeError
 from collections.abc import Callable
 from typing import Any
@@ -55,6 +56,11 @@ class Command(BaseCommand):
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
+        if sys.platform == "win32":  # The worker forks its processes.
+            raise CommandError(
+                "oarlock_worker needs Linux or macOS: on Windows, use WSL or a container for the worker. "
+                "The site can stay on Windows, and enqueue tasks"
+            )
         backend = _backend(options["backend"])
         queues = list(dict.fromkeys(options["queues"])) or sorted(backend.queues)
         if not queues:

@@ -7,7 +7,7 @@ from typing import Any
 
 from oarlock.host.clock import suspended
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.recipes.lease import RENEW_AFTER, TRUSTED
+from oarlock.library.recipes.lease import RENEW_AFTER, trusted_seconds
 from oarlock.library.requests import Requests
 
 
@@ -45,7 +45,7 @@ class ConsumerLease:
             return "the cluster was restored or recovered"
         if self.has_ended:
             return "its consumer's lease has ended"
-        is_late = self._now() >= self._renewed_at + TRUSTED * self._ttl
+        is_late = self._now() >= self._renewed_at + trusted_seconds(self._ttl)
         return "its consumer's lease could not be renewed in time" if is_late else ""
 
     @property
