@@ -161,7 +161,8 @@ class QueueKind(Structure):
             clock.valid_until = min(clock.valid_until, time + 1)
         busy = len(battery._deadlines) - battery._deadlines.count((time, math.inf))
         counts = battery.waiting(), busy, len(battery.__oarlock_dead__())
-        age = 0.0 if since is None else round(max(time - since, 0.0), 3)
+        # On free-threaded Python, an unrounded 0.0 would be the very default that a `Summary` omits.
+        age = round(0.0 if since is None else max(time - since, 0.0), 3)
         return StructureInfo(name, self.kind, len(battery), self.size, *counts, age, self.budget)
 
     def summary(self, name: str) -> Summary:
