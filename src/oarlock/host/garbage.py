@@ -2,7 +2,8 @@
 
 Python starts a collection after a number of objects, whatever their size. Oarlock's own requests form no
 reference cycles, but an application's commands and queries may, and a cycle of ten objects can hold a large
-request. Only the young generations are collected, so the pause does not grow with the stored data.
+request. Only the young generations are collected, so the pause does not grow with the stored data. The
+exception is free-threaded Python, whose collector has no generations.
 """
 
 from __future__ import annotations
