@@ -61,7 +61,8 @@ def run(release, program, *arguments, given=b""):
 def test_pickle_finds_every_exported_class_of_values_and_exceptions(release, tmp_path_factory):
     """If this fails, add the missing module to `oarlock._moved`."""
     public = set(re.findall(r"`(oarlock[a-z.]*)`", PUBLIC_API.read_text()))
-    modules = public - {"oarlock.celery", "oarlock.django", "oarlock.sqlalchemy"}  # These export no values.
+    adapters = ("celery", "django", "flask", "sqlalchemy")  # These export no values.
+    modules = public - {f"oarlock.{name}" for name in adapters}
     classes = pickle.loads(run(environment_of(release, tmp_path_factory), DUMP_CLASSES, *modules))
     assert len(classes) > 50
     for module, name, loaded in classes:

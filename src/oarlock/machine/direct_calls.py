@@ -45,6 +45,9 @@ class Transactional:
         """Return a new `Backend` for this object."""
         raise NotImplementedError
 
+    def __oarlock_start__(self, *, is_member: bool) -> None:
+        """Prepare for the start of a replica, whose member may be in another process. Idempotent."""
+
     def __oarlock_in_transaction__(self) -> bool:
         """Whether the calling thread runs one of this object's commands or upgrades."""
         raise NotImplementedError
@@ -52,6 +55,12 @@ class Transactional:
     def __oarlock_call__(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Run a command that was called directly, and undo it if it raises."""
         raise NotImplementedError
+
+
+def announce_start(machine: object, *, is_member: bool) -> None:
+    """Let a state machine prepare for the start of its replica, or refuse that with `UsageError`."""
+    if isinstance(machine, Transactional):
+        machine.__oarlock_start__(is_member=is_member)
 
 
 def nested_database_error(cls: type) -> UsageError:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, cast
 from weakref import WeakKeyDictionary
 
@@ -11,7 +12,7 @@ from oarlock.sqlalchemy.dbapi import DRIVER, Connection
 from oarlock.sqlite.machine import Database, SqliteMachine, behind
 
 try:
-    from sqlalchemy import Engine, NullPool, create_engine
+    from sqlalchemy import Engine, NullPool, QueuePool, create_engine
     from sqlalchemy.dialects import registry
     from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
@@ -22,6 +23,13 @@ try:
     from oarlock.sqlalchemy.skipped_listeners import warn_of_skipped_listeners
 except ImportError as error:
     raise ImportError('this needs SQLAlchemy 2: run pip install "oarlock[sqlalchemy]"') from error
+
+URL = "sqlite+oarlock://"
+NO_DATABASE = (
+    "this URL names no database outside the methods of a state machine. Move this use of the database into a "
+    "command or a query, and call that through the replica. Create tables in an upgrade, and give `flask db` "
+    "the URL of a local file. Methods need a FlaskMachine, or oarlock.sqlalchemy.engine(self)"
+)
 
 _engines: WeakKeyDictionary[Database, Engine] = WeakKeyDictionary()
 
@@ -57,14 +65,14 @@ def engine(machine: SqliteMachine) -> Engine:
 
 
 def _create(machine: SqliteMachine) -> Engine:
-    store, warnings = behind(machine.db)
+    if (own_engine := getattr(machine, "__oarlock_engine__", None)) is not None:
+        return cast(Engine, own_engine())  # A `FlaskMachine` has that of its application.
+    store, _ = behind(machine.db)
     # A reset would let the garbage collector roll back, in any thread and in the middle of any statement.
     created = create_engine(
-        "sqlite+oarlock://", creator=lambda: Connection(store), poolclass=NullPool, pool_reset_on_return=None
+        URL, creator=lambda: Connection(store), poolclass=NullPool, pool_reset_on_return=None
     )
-    dialect = cast(Dialect, created.dialect)
-    dialect.model_check = ModelCheck(store, declared_by(type(machine)).version, warnings)
-    dialect.warnings = warnings
+    cast(Dialect, created.dialect).serve(machine)
     return created
 
 
@@ -76,20 +84,37 @@ class _ExecutionContext(SQLiteExecutionContext):
 
 
 class Dialect(SQLiteDialect_pysqlite):
-    """SQLite's usual dialect, without the steps that would configure the connection."""
+    """SQLite's usual dialect, without the steps that would configure the connection.
+
+    Attributes:
+        open_connection: Takes the `connect_args` of an engine that the program has created. Without it, such
+            an engine cannot connect.
+    """
 
     driver = DRIVER
     supports_statement_cache = True
     execution_ctx_cls = _ExecutionContext
     model_check: ModelCheck
     warnings: dict[str, str]
+    open_connection: Callable[..., Connection] | None = None
+
+    @classmethod
+    def get_pool_class(cls, url: Any) -> Any:
+        return QueuePool  # It accepts all options that a program may have for the pool of a file.
+
+    def serve(self, machine: SqliteMachine) -> None:
+        """Check the models against a state machine's tables, and report to its member."""
+        store, self.warnings = behind(machine.db)
+        self.model_check = ModelCheck(store, declared_by(type(machine)).version, self.warnings)
 
     def initialize(self, connection: Any) -> None:
         super().initialize(connection)
         warn_of_skipped_listeners(connection.engine, self.warnings)
 
     def connect(self, *arguments: Any, **options: Any) -> Any:
-        raise UsageError("this URL names no database: use oarlock.sqlalchemy.engine(self)")
+        if self.open_connection is None:
+            raise UsageError(NO_DATABASE)
+        return self.open_connection(**options)
 
     def on_connect(self) -> Any:
         return None
@@ -106,6 +131,7 @@ class Dialect(SQLiteDialect_pysqlite):
             dbapi_connection.reads_uncommitted = level == "READ UNCOMMITTED"
 
 
+# The entry point is missing if Oarlock is not installed, but only on the path.
 registry.register("sqlite.oarlock", __name__, "Dialect")
 watch_sessions()
 watch_other_engines()

@@ -171,6 +171,12 @@ def note_engine(label: str, engine: Engine) -> None:
         _sessions_of(call).binding = _Binding(label, engine)
 
 
+def end_with_call(session: Session) -> None:
+    """Have the running call end a session, even if that has only used other databases."""
+    if (use := _uses.get(session)) is not None:
+        use.is_ours = True
+
+
 def _end_transaction(session: Session, use: _Use) -> None:
     with suppress(Exception):  # SQLAlchemy can turn an interruption into an error of its own.
         if not (use.is_borrowed or session in _used_by_commands):

@@ -25,6 +25,7 @@ from oarlock.library.member.monitoring import check_health, make_collector
 from oarlock.library.members import MemberInfo
 from oarlock.library.replica import M
 from oarlock.library.replica import Replica as AsyncReplica
+from oarlock.machine.direct_calls import announce_start
 from oarlock.monitoring.health import Health
 from oarlock.node.parting import STOP_SECONDS
 from oarlock.runtime.settings import RuntimeLimits, SnapshotPolicy
@@ -147,6 +148,8 @@ class Replica(ClusterHandle[M]):
 
     def start(self) -> None:
         """Recover the stored state and participate in the cluster. `with` calls `start` and `close`."""
+        # This may import modules. Another thread would wait for ever for one that the caller is importing.
+        announce_start(self.machine, is_member=not self._shared)
         try:
             wait(partial(self._start, messenger()), INSTEAD)
         except Stopped:

@@ -58,6 +58,7 @@ from oarlock.machine import MachineAdapter, prepare_query, run_query
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.commands import CommandTable
 from oarlock.machine.declare import kind_of
+from oarlock.machine.direct_calls import announce_start
 from oarlock.machine.values.calls import decode_call
 from oarlock.node.source import SOURCE, read_source
 from oarlock.raft import Configuration, NodeId, Role
@@ -160,6 +161,7 @@ class LocalAccess(MemberAccess):
     async def _start(self) -> None:
         async with AsyncExitStack() as parts:
             parts.callback(self._machine.close)
+            announce_start(self._machine.backend.machine, is_member=True)
             self._machine.guard()
             parts.callback(self._machine.unguard)
             data_dir = self._assembly.data_dir

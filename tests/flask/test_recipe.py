@@ -1,12 +1,9 @@
-"""The guide to Flask-SQLAlchemy works as shown, with the `env.py` that Flask-Migrate writes."""
+"""The recipe of 0.9, which needs no `FlaskMachine`, keeps working."""
 
 from __future__ import annotations
 
 import importlib
-import re
-import shutil
 import sqlite3
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -20,25 +17,20 @@ import pytest
 import oarlock
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlalchemy import engine
-from tests.examples.test_application import TUTORIAL, Shell
-from tests.examples.test_application import shell as shell
+from tests.flask.recipe import RECIPE
 from tests.sqlite.members import Leader
 from tests.sqlite.test_statement_log import assert_replays
-from tests.test_docs import ROOT, blocks
 
 # Flask-Migrate's own template calls it.
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:'get_engine' is deprecated")]
 
-PAGE = ROOT / "docs/guide/library/flask-sqlalchemy.md"
-PROGRAMS = {code.split()[1]: code for code in blocks(PAGE, "python")}
-
 
 @pytest.fixture
 def old_app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[flask.Flask]:
-    """Write the guide's files, and let the application as it was create `notes.db` with one row."""
+    """Write the recipe's files, and let the application as it was create `notes.db` with one row."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
-    for name, code in PROGRAMS.items():
+    for name, code in RECIPE.items():
         Path(name).write_text(code)
         monkeypatch.delitem(sys.modules, Path(name).stem, raising=False)
     models, app = importlib.import_module("models"), flask.Flask("old")
@@ -47,7 +39,7 @@ def old_app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[flask.F
     flask_migrate.Migrate(app, models.db)
     with app.app_context():
         flask_migrate.init()
-        line = blocks(PAGE, "diff")[0].removeprefix("-")
+        line = "fileConfig(config.config_file_name)"
         template = Path("migrations/env.py").read_text()
         assert line in template
         Path("migrations/env.py").write_text(template.replace(line, ""))
@@ -58,7 +50,7 @@ def old_app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[flask.F
         pool = models.db.engine.pool
     yield app
     pool.dispose()
-    for name in PROGRAMS:
+    for name in RECIPE:
         sys.modules.pop(Path(name).stem, None)
 
 
@@ -145,31 +137,13 @@ def test_an_edit_of_an_object_that_a_query_has_cached_gets_a_warning(old_app: An
 def test_an_older_environment_fails_until_it_uses_the_applications_engine(old_app: Any) -> None:
     notes, path = importlib.import_module("notes"), Path("migrations/env.py")
     template, usual = path.read_text(), "    connectable = get_engine()"
-    _, corrected = (line[1:] for line in blocks(PAGE, "diff")[1].splitlines())
+    corrected = '    engine = current_app.extensions["migrate"].db.engine'
     older = "    engine = __import__('sqlalchemy').engine_from_config(config.get_section('alembic'))"
     path.write_text(template.replace(usual, f"{older}\n    connectable = engine"))
     with pytest.raises(oarlock.UsageError, match="this URL names no database"):
         notes.Notes().save("a")
     path.write_text(template.replace(usual, f"{corrected}\n    connectable = engine"))
     assert notes.Notes().save("a") == 1
-
-
-@pytest.mark.peers
-@pytest.mark.skipif(not shutil.which("sqlite3"), reason="sqlite3 is not installed")
-@pytest.mark.parametrize("is_stamped", [True, False])
-def test_a_file_that_the_migrations_have_not_built_moves_in(old_app: Any, is_stamped: bool) -> None:
-    with closing(sqlite3.connect("notes.db")) as database:
-        database.execute("create index by_hand on note (title, id)")
-        if not is_stamped:
-            database.execute("drop table alembic_version")
-    subprocess.run(blocks(PAGE, "sh")[0], shell=True, check=True)
-    [line] = re.findall(r"`(schema = .*?)`", PAGE.read_text())
-    without_upgrade = re.sub(r"@oarlock.upgrade.*?\"1a6f\"\)", line, PROGRAMS["notes.py"], flags=re.DOTALL)
-    Path("notes.py").write_text(without_upgrade.replace(", version=2", ""))
-    notes = importlib.import_module("notes").Notes()
-    oarlock.restore("notes.db", "a", name="a", initial_cluster="a=http://127.0.0.1:7001", machine=notes)
-    oarlock.replay(moved := type(notes)(), "a")
-    assert moved.titles() == ["old"]
 
 
 def test_a_command_that_only_configures_the_session_gets_one_warning(old_app: Any, caplog: Any) -> None:
@@ -189,23 +163,3 @@ def test_a_command_that_only_configures_the_session_gets_one_warning(old_app: An
     [warning] = leader.adapter.backend.surprises.values()
     assert warning.startswith("Notes.stray has committed through another engine (sqlite:///")
     assert (caplog.messages.count(warning), titles_in("notes.db")) == (1, ["old", "a", "b"])
-
-
-@pytest.mark.peers
-def test_the_application_moves_into_three_members(old_app: Any, shell: Shell) -> None:
-    move_in, start_three, *_ = blocks(TUTORIAL, "sh")
-    shell.run(move_in)
-    for name, line in zip("abc", start_three.splitlines(), strict=True):
-        shell.start(name, line)
-
-    def save(title: str, port: int) -> None:
-        """Repeat the request until the note exists already, since an election may fail any of them."""
-        request = f"curl -o /dev/null -w '%{{http_code}}' -d title={title} 127.0.0.1:{port}/notes"
-        shell.expect(request, "422")
-
-    for port, title in zip((8001, 8002, 8003), "abc", strict=True):
-        save(title, port)
-    shell.stop("a")
-    save("d", 8002)
-    shell.expect("curl 127.0.0.1:8003/notes", '["old","a","b","c","d"]\n')
-    assert titles_in("notes.db") == ["old"]

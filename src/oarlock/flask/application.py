@@ -1,0 +1,124 @@
+"""`Application`: the Flask application of one state machine, in whose context its methods run."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Protocol, TypeVar, cast
+from weakref import WeakKeyDictionary
+
+from flask import Flask, current_app, has_app_context
+from flask_sqlalchemy import SQLAlchemy
+
+from oarlock.errors import UsageError
+from oarlock.flask.engines import connect_engines
+from oarlock.sqlalchemy.sessions import end_with_call
+from oarlock.sqlite.calls import Call, run_call, running_call
+from oarlock.sqlite.machine import Database, SqliteMachine
+
+T = TypeVar("T")
+
+_log = logging.getLogger("oarlock.library")
+
+
+class _HasFactory(Protocol):
+    def create_app(self) -> Flask: ...
+
+
+class _Thread(threading.local):
+    creating = ""
+    """The name of the class whose factory this thread is running."""
+
+
+class _Entered(threading.local):
+    call: Call | None = None
+    """The latest call for which this thread has pushed a context."""
+
+
+_thread = _Thread()
+_applications: WeakKeyDictionary[Database, Application] = WeakKeyDictionary()
+
+
+class Application:
+    """Calls a state machine's factory, and connects the application's engine to its database.
+
+    Raises:
+        UsageError: The factory has failed, or its application does not suit a state machine.
+    """
+
+    def __init__(self, machine: SqliteMachine) -> None:
+        self.app = _call_factory(machine)
+        self._db: SQLAlchemy = self.app.extensions["sqlalchemy"]
+        self._entered = _Entered()
+        with self.app.app_context():
+            self.engine = connect_engines(cast("dict[str | None, Any]", self._db.engines), machine)
+
+    def run(self, method: Callable[[], T]) -> T:
+        """Run a method in a new context, or in that of the method which has called it."""
+        if (call := running_call()) is None:  # This is a direct call of a query.
+            return run_call(partial(self.run, method))
+        # Any other context of this application is not ours: a query inherits that of its caller.
+        if self._entered.call is call and has_app_context() and current_app == self.app:
+            return method()
+        self._entered.call = call
+        with self.app.app_context():
+            try:
+                return method()
+            finally:
+                self._hand_over_session()
+
+    def _hand_over_session(self) -> None:
+        """Let the call end the session. Flask would close it, and so undo flushed changes in silence."""
+        registry = self._db.session.registry
+        if registry.has():
+            end_with_call(registry())
+            registry.clear()
+
+
+def application_of(machine: SqliteMachine) -> Application:
+    """Return the application of a `FlaskMachine`, which is created on first use."""
+    database = machine.db  # In a unit test, this runs the upgrades, which may create the application.
+    if (found := _applications.get(database)) is None:
+        if _thread.creating:
+            raise UsageError(
+                f"{_thread.creating}.create_app uses a state machine, whose methods need its result: move "
+                "that into a command or an upgrade"
+            )
+        # A member does this before it starts any thread. If a test's threads race, all use the same result.
+        found = _applications.setdefault(database, Application(machine))
+    return found
+
+
+def check_outside_factory() -> None:
+    """Raise `UsageError` if a state machine's factory is about to start a replica."""
+    if _thread.creating:
+        raise UsageError(
+            f"{_thread.creating}.create_app starts a replica, or imports a module that does, but the member "
+            "calls that factory itself: start the replica in a module that only the server imports, such as "
+            "wsgi.py"
+        )
+
+
+def _call_factory(machine: SqliteMachine) -> Flask:
+    label = type(machine).__name__
+    try:
+        _thread.creating = label
+        app: object = cast(_HasFactory, machine).create_app()
+    except UsageError:
+        raise
+    except (Exception, SystemExit) as error:
+        # The workers of a shared member only get the text.
+        _log.warning("%s.create_app has failed", label, exc_info=error)
+        raise UsageError(f"{label}.create_app has failed: {type(error).__name__}: {error}") from error
+    finally:
+        _thread.creating = ""
+    if not isinstance(app, Flask):
+        raise UsageError(f"{label}.create_app has to return a Flask application, not {type(app).__name__}")
+    if "sqlalchemy" not in app.extensions:
+        raise UsageError(
+            f"the application of {label}.create_app lacks Flask-SQLAlchemy: call `db.init_app(app)` in the "
+            "factory"
+        )
+    return app
