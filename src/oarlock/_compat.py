@@ -6,9 +6,9 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
 from oarlock.node.ports import NodeTransport
+from oarlock.node.vetting import Vetting
 from oarlock.raft import Configuration
 from oarlock.storage import Incarnations
 from oarlock.transport.joining import member_for
@@ -17,8 +17,8 @@ from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History,
 M = TypeVar("M", bound=Hello | HelloAccepted | HelloRejected)
 
 
-class Founding(Admission):
-    """`oarlock.transport.Founding`: admission for members that are assembled by hand, without a history."""
+class Founding(Vetting):
+    """`oarlock.transport.Founding`: vetting for members that are assembled by hand, without a history."""
 
     def __init__(
         self,

@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 from oarlock.monitoring import doctor
 from oarlock.node import force_new_cluster, history, quarantine, replace_request, restore, rules
-from oarlock.node.admission import Admission
 from oarlock.node.bootstrap import is_confirmed
 from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.high_water_marks import HighWaterMarks
@@ -16,6 +15,7 @@ from oarlock.node.instance import MemberInstance
 from oarlock.node.node import Node, _first_of
 from oarlock.node.replacement import JoinHandler, retry_join
 from oarlock.node.suspect_data import stored_suspicion
+from oarlock.node.vetting import Vetting
 from oarlock.raft import reconfiguration
 from oarlock.raft.log import RaftLog
 from oarlock.runtime import addresses
@@ -206,11 +206,11 @@ NEEDED = {
         "copy of a sole founder",
         ONE_CLUSTER,
     ),
-    Clause("a sole member with writes only pauses", Admission.answer, "self.has_writes()", "False"): (
+    Clause("a sole member with writes only pauses", Vetting.answer, "self.has_writes()", "False"): (
         "leftovers beside a sole member",
         PASSES,
     ),
-    Clause("a sole member without writes rejoins", Admission.answer, " and self.has_writes()", ""): (
+    Clause("a sole member without writes rejoins", Vetting.answer, " and self.has_writes()", ""): (
         "leftovers beside a sole member",
         HEALS,
     ),
@@ -282,7 +282,7 @@ NEEDED = {
         "recover beside an unaware majority",
         UNDISTURBED,
     ),
-    Clause("a leader outgrows a recovered member", Admission.review, "self._raft.extend_log()", "pass"): (
+    Clause("a leader outgrows a recovered member", Vetting.review, "self._raft.extend_log()", "pass"): (
         "recover beside a majority",
         KEEPS_SERVING,
     ),
@@ -458,21 +458,21 @@ NEEDED = {
         "fork, and its leader dies",
         NO_SPLICE,
     ),
-    Clause("a fork rejects all peers", Admission._rejection, "if not self.fork:", "if True:"): (
+    Clause("a fork rejects all peers", Vetting._rejection, "if not self.fork:", "if True:"): (
         "fork of uncommitted entries, and its leader dies",
         NO_SPLICE,
     ),
-    Clause("a fork ends with its leader", Admission.unreachable, "peer == self._fork_ends_with", "False"): (
+    Clause("a fork ends with its leader", Vetting.unreachable, "peer == self._fork_ends_with", "False"): (
         "fork, and its stale leader dies",
         PASSES,
     ),
     Clause(
         "a fork in the leader's term lasts",
-        Admission.forked,
+        Vetting.forked,
         " and self._raft.log.last_term < self._raft.term",
         "",
     ): ("fork before a term with two leaders", NO_SPLICE),
-    Clause("a fork within a term lasts", Admission.forked, "if self._raft and", "if True or"): (
+    Clause("a fork within a term lasts", Vetting.forked, "if self._raft and", "if True or"): (
         "fork of uncommitted entries, and its leader dies",
         NO_SPLICE,
     ),
@@ -485,7 +485,7 @@ NEEDED = {
         HEALS,
     ),
     Clause(
-        "only a member that would yield waits", Admission._is_held, "cause is LossCause.SUPERSEDED and ", ""
+        "only a member that would yield waits", Vetting._is_held, "cause is LossCause.SUPERSEDED and ", ""
     ): ("recover beside a majority", KEEPS_SERVING),
     Clause(
         "a join needs the same history",
@@ -541,16 +541,16 @@ NEEDED = {
         "if rules.has_forked(",
         "if False and rules.has_forked(",
     ): ("stale log of the same length", HEALS),
-    Clause("a learner says so", Admission.introduce, "learner=not votes", "learner=False"): (
+    Clause("a learner says so", Vetting.introduce, "learner=not votes", "learner=False"): (
         "rehearsal beside a sole member",
         KEEPS_SERVING,
     ),
-    Clause("a reply carries the mark", Admission.answer, "seen_term=mark.term", "seen_term=0"): (
+    Clause("a reply carries the mark", Vetting.answer, "seen_term=mark.term", "seen_term=0"): (
         "stale term",
         ONE_LOG,
     ),
     Clause(
-        "a new member waits for confirmations", Admission.begin, "and self._record.unconfirmed:", "and False:"
+        "a new member waits for confirmations", Vetting.begin, "and self._record.unconfirmed:", "and False:"
     ): ("interrupted bootstrap", HEALS),
     Clause("an accepted peer's history is merged", HistoryTracker.meet, "elif learn:", "elif False:"): (
         "late volumes, no ID",
@@ -563,7 +563,7 @@ NEEDED = {
     Clause(
         "doctor reports a forgotten member", doctor._membership, "elif view.members and", "elif False and"
     ): ("forgotten removal", HEALS),
-    Clause("a start waits for replies", Admission._has_replies, "asked <= self._replies.keys()", "True"): (
+    Clause("a start waits for replies", Vetting._has_replies, "asked <= self._replies.keys()", "True"): (
         "stale follower",
         SERVES,
     ),
@@ -687,20 +687,21 @@ NEEDED = {
         "if given != ",
         "if False and given != ",
     ): ("force flag", SERVES),
-    Clause(
-        "an empty caller of 0.2 is a learner", Admission.answer, "replace(hello, learner=True)", "hello"
-    ): ("rehearsal with release 0.2", KEEPS_SERVING),
-    Clause("a caller of 0.2 with entries is a voter", Admission.answer, " or theirs.landmarks", ""): (
+    Clause("an empty caller of 0.2 is a learner", Vetting.answer, "replace(hello, learner=True)", "hello"): (
+        "rehearsal with release 0.2",
+        KEEPS_SERVING,
+    ),
+    Clause("a caller of 0.2 with entries is a voter", Vetting.answer, " or theirs.landmarks", ""): (
         "sole founder, peers of release 0.2",
         YIELDS,
     ),
-    Clause("a caller of 0.1 is rejected", Admission.answer, "HelloRejected(TOO_OLD)", "usual"): (
+    Clause("a caller of 0.1 is rejected", Vetting.answer, "HelloRejected(TOO_OLD)", "usual"): (
         "stranger of release 0.1",
         SEPARATE,
     ),
     Clause(
         "a listener of 0.1 is rejected",
-        Admission.review,
+        Vetting.review,
         "isinstance(answer, HelloAccepted) else",
         "False else",
     ): ("stranger of release 0.1", SEPARATE),
@@ -836,7 +837,7 @@ REACHING = {
         "a elects itself",
     ),
     Clause(
-        "the bootstrap check can be skipped", Admission.begin, "own.has_data or self._skip", "own.has_data"
+        "the bootstrap check can be skipped", Vetting.begin, "own.has_data or self._skip", "own.has_data"
     ): ("skipped bootstrap check", "b elects a"),
     Clause(
         "a member without a log dials those in its flags",

@@ -1,4 +1,4 @@
-"""Runs the product's `Admission`, `HistoryTracker`, `Handshaker`, `Incarnations` and `JoinHandler`.
+"""Runs the product's `Vetting`, `HistoryTracker`, `Handshaker`, `Incarnations` and `JoinHandler`.
 
 Only their surroundings are stand-ins: the clock, the transport, the runtime, and a view of the Raft core.
 """
@@ -19,11 +19,11 @@ from msgspec.structs import replace
 from oarlock import raft
 from oarlock.errors import ChangeRefused, RequestTimeout, Stopped
 from oarlock.node import rules
-from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
 from oarlock.node.instance import MemberInstance
 from oarlock.node.replacement import JoinHandler
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
+from oarlock.node.vetting import Vetting
 from oarlock.raft import reconfiguration
 from oarlock.raft.log import RaftLog
 from oarlock.raft.types import Change
@@ -239,7 +239,7 @@ class _Tracker(HistoryTracker):
         pass
 
 
-class _Admission(Admission):
+class _Vetting(Vetting):
     waits = False
 
     async def _wait_until(self, done: Callable[[], bool], seconds: float) -> bool:
@@ -300,7 +300,7 @@ class Process:
         if not disk.unconfirmed:
             record.begin()
         self._tracker = tracker = _Tracker(own, history)
-        self.admission = admission = _Admission(
+        self.vetting = vetting = _Vetting(
             record,
             transport,
             tracker,
@@ -309,12 +309,12 @@ class Process:
             peer_urls=urls_at(member.place),
             bootstraps=context.young,
         )
-        admission._hold = lambda reason: True
-        admission.has_writes = lambda: context.pauses and not member.unused
-        admission.pause = lambda reason, seconds: setattr(self, "_member", member.but(paused=True))
+        vetting._hold = lambda reason: True
+        vetting.has_writes = lambda: context.pauses and not member.unused
+        vetting.pause = lambda reason, seconds: setattr(self, "_member", member.but(paused=True))
         self._lost: list[SuspectDataError] = []
         with suppress(StopIteration):
-            admission.begin(
+            vetting.begin(
                 lambda: configuration,
                 position=lambda: (disk.wal.term, log.last_index),
                 take_part=_ignore,
@@ -323,10 +323,10 @@ class Process:
                 raft=core,
             ).send(None)
         # What the process has learned in earlier steps.
-        admission.fork, admission._fork_ends_with = "forked" if member.forked else "", member.fork_ends_with
-        admission._missing -= member.confirmed_by
-        admission._marks._known.update(member.marks)
-        admission._has_asked = context.reached is not None
+        vetting.fork, vetting._fork_ends_with = "forked" if member.forked else "", member.fork_ends_with
+        vetting._missing -= member.confirmed_by
+        vetting._marks._known.update(member.marks)
+        vetting._has_asked = context.reached is not None
         tracker.peers = dict.fromkeys(range(-(context.reached or 0), 0), history)
         self._release = context.release
         if context.release == "0.1":
@@ -346,7 +346,7 @@ class Process:
     def commit(self, peers: Mapping[int, History]) -> tuple[int, ...]:
         """Report a commit, given the accepted peers by place. Return the places that are disconnected."""
         self._tracker.peers = {-1 - place: history for place, history in peers.items()}
-        self.admission.committed()
+        self.vetting.committed()
         return tuple(-1 - each for each in self._dropped)
 
     def has_met(self, peer: int) -> bool:
@@ -354,8 +354,8 @@ class Process:
 
     def member(self) -> Member:
         """Return the member with what it has learned, apart from a suspicion."""
-        admission, content = self.admission, self._record._content
-        member = self._member.but(forked=bool(admission.fork), fork_ends_with=admission._fork_ends_with)
+        vetting, content = self.vetting, self._record._content
+        member = self._member.but(forked=bool(vetting.fork), fork_ends_with=vetting._fork_ends_with)
         disk = member.disk.but(history=replace(self._tracker.current(), landmarks=()))
         if content is not None:
             bound = (
@@ -364,7 +364,7 @@ class Process:
             disk = disk.but(bound=tuple(bound))
         if not disk.unconfirmed or self._lost:
             return member.but(disk=disk)
-        if missing := admission._missing:
+        if missing := vetting._missing:
             return member.but(disk=disk, confirmed_by=disk.config.voters - missing - {disk.member})
         return member.but(disk=disk.but(unconfirmed=0), state=rules.State.SERVING, confirmed_by=frozenset())
 

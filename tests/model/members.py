@@ -16,7 +16,6 @@ from oarlock import raft
 from oarlock.errors import DataLost, LogForked
 from oarlock.monitoring.doctor import diagnose
 from oarlock.node import rules
-from oarlock.node.admission import GRACE_SECONDS
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.history import HistoryTracker, landmark_at
@@ -28,6 +27,7 @@ from oarlock.node.rules import (
     State,
 )
 from oarlock.node.suspect_data import SuspectDataError
+from oarlock.node.vetting import GRACE_SECONDS
 from oarlock.raft import Role
 from oarlock.raft.log import RaftLog
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply
@@ -332,7 +332,7 @@ class Members:
             config = config.with_address(each.id, place_at(*each.peer_urls))
         return config
 
-    # ── the handshake: `Handshaker` and `Admission` ────────────────────────────────────────────────
+    # ── the handshake: `Handshaker` and `Vetting` ────────────────────────────────────────────────
 
     def dial(
         self, caller: Member, listener: Member, to: int, calling: Context, listening: Context
@@ -357,7 +357,7 @@ class Members:
         log = (Entry(1, 1, 1, Config(frozenset({1, 2}))),)
         member = Member(0, Disk(1, History(1), Wal(2, 0, log), log))
         with running():
-            return self._process(member, Context(skips_check=skips_check, silent=2)).admission.waits
+            return self._process(member, Context(skips_check=skips_check, silent=2)).vetting.waits
 
     def is_held(self, member: Member, peer: Member, to: int, reached: int) -> bool:
         """Return whether the answer of this peer delays a member's start."""
@@ -365,13 +365,13 @@ class Members:
         with running():
             own, theirs = self._process(member, calling), self._process(peer, Context())
             own.dial(theirs, to, urls_at(member.place))
-            return own.admission._is_held()
+            return own.vetting._is_held()
 
     def miss(self, member: Member, peer: int) -> Member:
         """Return a member that has found a fork, after it has failed to reach a peer."""
         with running():
             process = self._process(member, Context())
-            process.admission.unreachable(peer)
+            process.vetting.unreachable(peer)
         after = process.member()
         return after.but(met_rival=member.met_rival and after.forked)
 
@@ -380,7 +380,7 @@ class Members:
         with running() as loop:
             process = self._process(member, Context())
             for _ in range(int(GRACE_SECONDS) + 2):
-                process.admission.heard([AppendEntries(2, 0, member.disk.member, 0, 0, 0)])
+                process.vetting.heard([AppendEntries(2, 0, member.disk.member, 0, 0, 0)])
                 loop.now += 1.0
         return self.suspect(member, process.suspicion.cause) if process.suspicion else member
 
@@ -447,7 +447,7 @@ class Members:
         except LogForked as error:
             with running():
                 process = self._process(follower.but(role=Role.FOLLOWER), Context())
-                process.admission.forked(sender, error)
+                process.vetting.forked(sender, error)
             return leader, process.member().but(met_rival=_have_rival_leaders(disk.log, log)), False
         leader = self.hear(leader, AppendEntriesReply(wal.term, own, sender, True, len(log)))
         return leader, follower.but(role=Role.FOLLOWER), True

@@ -10,10 +10,10 @@ import pytest
 
 from oarlock.errors import DataLost
 from oarlock.node import rules
-from oarlock.node.admission import Admission
 from oarlock.node.history import HistoryTracker
 from oarlock.node.ports import Bootstrap, ReopenRequired
 from oarlock.node.rules import Action, Facts, LossCause, Plan
+from oarlock.node.vetting import Vetting
 from oarlock.raft import Configuration, Member
 from oarlock.storage import Incarnations
 from oarlock.transport.status import PeerStatus
@@ -79,35 +79,35 @@ def test_the_manual_has_the_table(rewrite):
 
 
 async def beginning(facts):
-    """Return the admission of an empty initial member whose peers have yet to reply, and its task."""
+    """Return the vetting of an empty initial member whose peers have yet to reply, and its task."""
     voters = tuple(range(1, facts.initial_members + 1))
     transport = await make_transport(7, 1, None)
     transport.peer_status = lambda: dict.fromkeys(voters[1:], PeerStatus(False, NOWHERE[0], "", 0, 0))
     record, history = Incarnations(None, voters[1:]), HistoryTracker(1, HISTORY)
-    admission = Admission(record, transport, history, patience=60, plan=rules.start(facts))
-    begin = admission.begin(
+    vetting = Vetting(record, transport, history, patience=60, plan=rules.start(facts))
+    begin = vetting.begin(
         lambda: Configuration(voters=voters), position=lambda: (1, 1), take_part=lambda: None, fail=print
     )
     task = asyncio.create_task(begin)
     await asyncio.sleep(0)
-    return admission, task
+    return vetting, task
 
 
 async def test_a_member_without_a_disk_waits_for_the_last_reply_although_enough_have_confirmed():
-    admission, task = await beginning(Facts(initial_members=5, has_disk=False, is_local=True))
+    vetting, task = await beginning(Facts(initial_members=5, has_disk=False, is_local=True))
     for peer in (2, 3, 4):
-        admission.review(peer, HelloAccepted(1, bound=True, history=HISTORY))
+        vetting.review(peer, HelloAccepted(1, bound=True, history=HISTORY))
     await asyncio.sleep(0)
-    assert not admission.admitted
-    admission.review(5, HelloRejected("", RejectionCode.REMOVED, replaced=True, history=HISTORY))
+    assert not vetting.admitted
+    vetting.review(5, HelloRejected("", RejectionCode.REMOVED, replaced=True, history=HISTORY))
     with pytest.raises(DataLost):
         await task
 
 
 async def test_a_sole_member_without_a_disk_waits_to_be_claimed():
-    admission, task = await beginning(Facts(initial_members=1, has_disk=False))
-    assert not admission.admitted
-    admission.answer(Hello(1, 1, 7, 9, 1, NOWHERE[:1], history=HISTORY, process=5), HelloAccepted(1))
+    vetting, task = await beginning(Facts(initial_members=1, has_disk=False))
+    assert not vetting.admitted
+    vetting.answer(Hello(1, 1, 7, 9, 1, NOWHERE[:1], history=HISTORY, process=5), HelloAccepted(1))
     with pytest.raises(DataLost):
         await task
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from oarlock.node import force_new_cluster, quarantine, rules
-from oarlock.node.admission import Admission
 from oarlock.node.instance import MemberInstance
+from oarlock.node.vetting import Vetting
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.own_entry import wanted_changes
 from oarlock.server.api.background.corruption_handler import CorruptionHandler
@@ -110,7 +110,7 @@ NODE = _FLEET + tuple(
             Mutation(
                 "fork_ignored",
                 "a member whose leader lacks committed entries leaves the cluster",
-                Admission.forked,
+                Vetting.forked,
                 "if self.fork:",
                 "if True:",
             ),

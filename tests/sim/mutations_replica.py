@@ -10,8 +10,8 @@ from oarlock.machine.built_in.sessions import Sessions, _Session
 from oarlock.machine.dispatcher import Dispatcher
 from oarlock.machine.snapshots.reader import StateReader
 from oarlock.node import quarantine, rules
-from oarlock.node.admission import Admission
 from oarlock.node.replacement import JoinHandler
+from oarlock.node.vetting import Vetting
 from oarlock.raft import reconfiguration
 from oarlock.runtime import recovery as replica_recovery
 from oarlock.runtime.proposals import Proposals
@@ -361,7 +361,7 @@ RETURN = (
         Mutation(
             "founder_without_data_takes_part",
             "a founding member without data takes part only if the others confirm that it is new",
-            Admission.begin,
+            Vetting.begin,
             "and self._record.unconfirmed:",
             "and False:",
         ),

@@ -116,7 +116,7 @@ def test_a_member_that_installs_a_snapshot_just_before_the_deadline_may_catch_up
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # Such seeds are rare, and this one only has its timing if no start waits for slow replies.
-    monkeypatch.setattr("oarlock.node.admission.REPLY_SECONDS", 0.0)
+    monkeypatch.setattr("oarlock.node.vetting.REPLY_SECONDS", 0.0)
     plan = replace(draw(9872227), accident=None)
     simulation = Simulation(plan)
     assert simulation.run().failure is None

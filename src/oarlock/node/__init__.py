@@ -6,7 +6,7 @@ The server, the library and the simulator all start their members with `Node`. R
   `planning` those of healing, all as pure functions. So are `bootstrap` and `high_water_marks`.
 - `node` drives the state transitions, `instance` assembles a member's components, and `ports` defines the
   settings and interfaces that `Node` needs.
-- `admission` checks each peer during the handshake, and `history` tracks the ID that tells unrelated clusters
+- `vetting` checks each peer during the handshake, and `history` tracks the ID that tells unrelated clusters
   apart.
 - `suspect_data` records why data must not be used, `replacement` obtains a new member ID, and `quarantine`
   preserves the old data.

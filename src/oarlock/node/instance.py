@@ -19,7 +19,6 @@ from msgspec.structs import astuple, replace
 from oarlock.errors import RequestError, StorageError
 from oarlock.machine import Machine
 from oarlock.node import quarantine, rules
-from oarlock.node.admission import Admission
 from oarlock.node.background_files import BackgroundFiles
 from oarlock.node.disk_probe import start_probing
 from oarlock.node.force_new_cluster import remember_flag
@@ -40,6 +39,7 @@ from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, No
 from oarlock.node.replacement import JoinHandler
 from oarlock.node.self_adding import VOTER, SelfPromotion, VoterFile, has_added_itself, was_voter
 from oarlock.node.suspect_data import PEERS, stored_peers
+from oarlock.node.vetting import Vetting
 from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.raft.types import Change
 from oarlock.runtime.addresses import settle
@@ -90,7 +90,7 @@ class MemberInstance:
         parts: an exit stack that closes all opened components, even if `open` has failed.
         machine: the state machine; None until it is open.
         locator: set by `open` if the member takes part in surveys.
-        incarnations, history, transport, admission, storage, runtime, joins: set by `open`.
+        incarnations, history, transport, vetting, storage, runtime, joins: set by `open`.
     """
 
     def __init__(
@@ -107,7 +107,7 @@ class MemberInstance:
         self.locator: Locator | None = None
         self.history: HistoryTracker
         self.transport: NodeTransport
-        self.admission: Admission
+        self.vetting: Vetting
         self.storage: LogStorage
         self.runtime: Runtime
         self.joins: JoinHandler
@@ -129,7 +129,7 @@ class MemberInstance:
 
         Args:
             join_response: the join response, if the member has just received its ID.
-            plan, hold: see `Admission`.
+            plan, hold: see `Vetting`.
         """
         settings, environment, parts = self._settings, self._environment, self.parts
         cluster_id, member_id = self._identity
@@ -152,7 +152,7 @@ class MemberInstance:
             cluster_id, member_id, lambda peer, seconds: self.runtime.observations.round_trip(peer, seconds)
         )
         transport.handshaker.process = environment.random.getrandbits(64)
-        self.admission = Admission(
+        self.vetting = Vetting(
             incarnations,
             transport,
             patience=settings.config.election_timeout,
@@ -187,7 +187,7 @@ class MemberInstance:
             group=GROUP,
             host=environment.host(),
             limits=settings.limits,
-            founding=self.admission,
+            founding=self.vetting,
             refuse_when_full=settings.refuse_when_full,
             backlog_seconds=settings.backlog_seconds,
         )
@@ -195,13 +195,13 @@ class MemberInstance:
         runtime.was_founded = bool(history.id) or history.origin in (Origin.RESTORE, Origin.RECOVERY)
         runtime.is_contested = lambda: bool(self.history.conflicts())
         runtime.landmarks = lambda: tuple(map(astuple, self.history.current().landmarks))
-        self.admission.has_writes = lambda: runtime.has_requests or not is_new
-        self.admission.pause = runtime.pause
+        self.vetting.has_writes = lambda: runtime.has_requests or not is_new
+        self.vetting.pause = runtime.pause
         self.locator = locator = (
             Locator(settings, environment, runtime, transport, self.history) if environment.surveys else None
         )
         if locator is not None and settings.add_self and settings.join:
-            self.admission.find_peers = locator.prepare
+            self.vetting.find_peers = locator.prepare
         parts.push_async_callback(runtime.close)
         await runtime.start()
 

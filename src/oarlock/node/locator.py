@@ -4,7 +4,7 @@ A member at a new address may have moved, or may be a copy. So it first only ask
 with its ID, it stops. If no peer is connected to its ID elsewhere, it *claims* the ID in its further
 questions. Its peers then also dial the new address, and it has the leader record the move.
 
-An address is only a hint where to dial. Each connection still has to pass `oarlock.node.admission`.
+An address is only a hint where to dial. Each connection still has to pass `oarlock.node.vetting`.
 """
 
 from __future__ import annotations

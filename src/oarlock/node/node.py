@@ -600,8 +600,8 @@ class Node:
             await self._find_others(instance)
         self.runtime = runtime
         await self._application.serve(runtime, instance.parts)
-        instance.admission.on_admitted = partial(self._enter, State.SERVING)
-        self._enter(State.SERVING if instance.admission.admitted else State.BOOTSTRAPPING)
+        instance.vetting.on_admitted = partial(self._enter, State.SERVING)
+        self._enter(State.SERVING if instance.vetting.admitted else State.BOOTSTRAPPING)
         return runtime
 
     def _cluster_token(self, source: JoinResponse | Identity | None) -> str:
@@ -776,10 +776,10 @@ class Node:
             return replace(status, waiting=self._waiting or "this member is starting")
         if self.runtime.is_cut_off:
             status = replace(status, leader="")
-        admission, history = self.instance.admission, self.instance.history
+        vetting, history = self.instance.vetting, self.instance.history
         return replace(
             status,
-            waiting=admission.fork or admission.waiting_for() or self.instance.joins.deadlock(),
+            waiting=vetting.fork or vetting.waiting_for() or self.instance.joins.deadlock(),
             history=describe(history.current()),
             conflicts=history.conflicts(),
         )

@@ -1,6 +1,6 @@
 """The decisions in a member's life cycle, as pure functions.
 
-`docs/internals/life-cycle.md` explains them. `oarlock.node.node` and `oarlock.node.admission` act on these
+`docs/internals/life-cycle.md` explains them. `oarlock.node.node` and `oarlock.node.vetting` act on these
 rules, and the model check in `tests/model` explores them exhaustively.
 """
 

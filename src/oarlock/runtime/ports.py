@@ -176,10 +176,10 @@ class SnapshotStorage(Protocol):
     def close(self) -> None: ...
 
 
-class AdmissionCheck(Protocol):
+class VettingCheck(Protocol):
     """Decides whether a member may participate in its cluster.
 
-    A member that may have lost its data must not participate. `oarlock.node.admission` implements this.
+    A member that may have lost its data must not participate. `oarlock.node.vetting` implements this.
     """
 
     async def begin(
@@ -207,7 +207,7 @@ class AdmissionCheck(Protocol):
         """Handle a leader that lacks committed entries: its messages must no longer be delivered."""
 
     def heard(self, messages: list[Message]) -> None:
-        """Handle messages from other members while this member waits for admission."""
+        """Handle messages from other members while this member may not participate yet."""
 
     async def close(self) -> None:
         """Stop waiting: neither `take_part` nor `fail` is called afterwards."""

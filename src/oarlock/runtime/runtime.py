@@ -32,7 +32,7 @@ from oarlock.runtime.leader_jobs import LeaderJobs, follow_priorities
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.out_of_band import OutOfBandChannel
 from oarlock.runtime.own_entry import OwnEntry
-from oarlock.runtime.ports import AdmissionCheck, LogStorage, SnapshotStorage, Transport
+from oarlock.runtime.ports import LogStorage, SnapshotStorage, Transport, VettingCheck
 from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
@@ -74,7 +74,7 @@ class Runtime:
         policy: when to write snapshots.
         group: identifies this group's messages if several groups share the transport.
         host: this process's clock, threads and randomness.
-        founding: the admission check, which decides when this member may participate. If `founding` is None,
+        founding: the vetting, which decides when this member may participate. If `founding` is None,
             the member participates immediately.
         refuse_when_full: whether commands fail with `NoRoom` while the disk is full. Otherwise, they wait.
         backlog_seconds: how long a command may outlast its timeout while a slow link is making progress. This
@@ -121,7 +121,7 @@ class Runtime:
         group: int = 1,
         host: Host | None = None,
         limits: RuntimeLimits | None = None,
-        founding: AdmissionCheck | None = None,
+        founding: VettingCheck | None = None,
         refuse_when_full: bool = False,
         backlog_seconds: float = 0.0,
     ) -> None:
@@ -168,7 +168,7 @@ class Runtime:
         self.pace = ApplyPace(self._clock)
         self.in_thread = self._host.in_thread
         self.limits = limits or RuntimeLimits()
-        self._admission = founding
+        self._vetting = founding
         self._refuse_when_full = refuse_when_full
         self._leaving: asyncio.Task[None] | None = None
         # These are created by `start`, around the recovered state:
@@ -260,7 +260,7 @@ class Runtime:
 
     async def _begin(self) -> None:
         """Start participating once the peers have confirmed that this member has not lost its data."""
-        founding, raft = self._admission, self.raft
+        founding, raft = self._vetting, self.raft
         if founding is None:
             self._participate()
             return
@@ -385,7 +385,7 @@ class Runtime:
             on_failure=self._on_failure,
             sequencer=self.sequencer,
             drain=self._drain,
-            on_fork=None if self._admission is None else self._admission.forked,
+            on_fork=None if self._vetting is None else self._vetting.forked,
         )
         return self._ready_loop
 
@@ -427,8 +427,8 @@ class Runtime:
             self._transport.unregister(self._group)
             self.out_of_band.close()
             self._transport.connection_observers.remove(self._events.connection)
-        if self._admission is not None:
-            await self._admission.close()
+        if self._vetting is not None:
+            await self._vetting.close()
         if self._on_progress in self._progress_observers:
             self._progress_observers.remove(self._on_progress)
         if self._failure_detector is not None:
@@ -796,8 +796,8 @@ class Runtime:
         self._wake()
 
     def _on_commit(self) -> None:
-        if self._admission is not None:
-            self._admission.committed()
+        if self._vetting is not None:
+            self._vetting.committed()
 
     def _on_configuration(self) -> None:
         self._addresses.update()
@@ -899,7 +899,7 @@ class Runtime:
 
     def first_start_obstacle(self) -> str:
         """Return for which members this one waits before it participates for the first time, or ""."""
-        return "" if self._admission is None else self._admission.obstacle()
+        return "" if self._vetting is None else self._vetting.obstacle()
 
     def secrets_differ(self) -> bool:
         """Return whether a peer is disconnected because it has another secret than this member."""

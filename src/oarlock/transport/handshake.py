@@ -22,7 +22,7 @@ TOO_OLD = (
 class HandshakePolicy:
     """Hooks that can override the outcome of each peer handshake.
 
-    The default policy overrides nothing: see `oarlock.node.admission`.
+    The default policy overrides nothing: see `oarlock.node.vetting`.
     """
 
     def introduce(self, hello: Hello) -> Hello:

@@ -15,7 +15,7 @@ import oarlock
 from oarlock.host.addresses import Address
 from oarlock.library.member.argument_warnings import warn_if_loopback
 from oarlock.library.member.monitoring import check_health
-from oarlock.node import admission, replacement, waiting
+from oarlock.node import replacement, vetting, waiting
 from oarlock.raft import pauses
 from tests.library.fleet import Counter, fleet_in
 from tests.polling import PATIENCE, until, until_started
@@ -200,7 +200,7 @@ async def test_members_without_disks_survive_restarts_that_wait_only_for_the_sig
 
 async def test_a_waiting_member_logs_one_line_and_its_advice_only_later(fleet, caplog, monkeypatch):
     monkeypatch.setattr(waiting, "WARN_SECONDS", 0.0)
-    monkeypatch.setattr(admission, "WARN_SECONDS", 0.01)
+    monkeypatch.setattr(vetting, "WARN_SECONDS", 0.01)
     fleet.initial = "abc"
     async with fleet.make("a") as first:
         with pytest.raises(oarlock.RequestTimeout) as raised:
@@ -256,16 +256,16 @@ async def test_a_wiped_member_rejoins_at_its_first_start_although_the_replies_ar
     assert await fleet["c"].submit(Counter.add, 7) == 7
     await fleet.stop("c")
     shutil.rmtree(tmp_path / "c")
-    suspect, loop, verdicts = admission.Admission._suspect, asyncio.get_running_loop(), []
+    suspect, loop, verdicts = vetting.Vetting._suspect, asyncio.get_running_loop(), []
 
     def suspect_late(self, *arguments, **options):
         verdicts.append(loop.call_later(1.0, partial(suspect, self, *arguments, **options)))
 
     # The replies that reveal the loss seem to take longer than an election timeout, as on a busy machine.
     with monkeypatch.context() as slowly:
-        slowly.setattr(admission.Admission, "_suspect", suspect_late)
-        slowly.setattr(admission.Admission, "_has_replies", lambda self, is_new: not self._missing)
-        slowly.setattr(admission, "REPLY_SECONDS", PATIENCE)
+        slowly.setattr(vetting.Vetting, "_suspect", suspect_late)
+        slowly.setattr(vetting.Vetting, "_has_replies", lambda self, is_new: not self._missing)
+        slowly.setattr(vetting, "REPLY_SECONDS", PATIENCE)
         await fleet.start("c", election_timeout=0.3)
     assert verdicts
     assert await fleet["c"].submit(Counter.add, 1) == 8

@@ -182,7 +182,7 @@ class SimMember(Application):
     def fork(self) -> str:
         """The error with which the member stopped because the leader lacks committed entries, or ""."""
         opening = self.node and self.runtime and self.node.instance
-        return opening.admission.fork if opening else ""
+        return opening.vetting.fork if opening else ""
 
     def status(self) -> Status | None:
         """Return the status that the member reports, or None if the member has no process."""

@@ -105,7 +105,7 @@ def _no_entries(index: int) -> None:
     return None
 
 
-class Admission(HandshakePolicy):
+class Vetting(HandshakePolicy):
     """Checks with the peers that this member has not lost data, and responds to the peers' own checks.
 
     Args:
@@ -488,7 +488,7 @@ class Admission(HandshakePolicy):
         if self._fail is not None:
             self._fail(self._lost)
 
-    # ---- Waiting for admission
+    # ---- Waiting to participate
 
     async def _wait_until(self, done: Callable[[], bool], seconds: float) -> bool:
         """Wait for replies until `done` holds or the data is suspect. Return False on timeout."""
