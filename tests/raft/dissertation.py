@@ -644,13 +644,13 @@ CHAPTER_6 = (
     ),
     Rule(
         "6.3",
-        "sessions expire on all members alike, by the time that leaders stamp entries with",
+        "sessions expire on all members alike, by the time that leaders timestamp entries with",
         "cluster_clock.ClusterClock",
         (
             "machine/built_in/test_sessions.py::test_a_session_expires_after_its_timeout_without_use",
             *raft(
-                "cluster_clock::test_6_3_a_new_leader_continues_from_the_last_stamp_in_its_log",
-                "cluster_clock::test_the_clock_never_goes_below_a_stamp_whatever_the_members_own_clock_does",
+                "cluster_clock::test_6_3_a_new_leader_continues_from_the_last_timestamp_in_its_log",
+                "cluster_clock::test_the_clock_never_goes_below_a_timestamp_whatever_the_members_own_clock_does",
                 "cluster_clock::test_after_an_outage_the_clock_continues_from_when_the_last_leader_was_heard",
             ),
         ),

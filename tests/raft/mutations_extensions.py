@@ -334,7 +334,7 @@ EXTENSIONS = (
     Mutation(
         "cluster_clock_forgets_the_log",
         "6.3: a new leader's clock goes on from the log",
-        ClusterClock.stamped,
+        ClusterClock.note_timestamp,
         "self.time = time",
         "pass",
         profile="transfers",

@@ -1,4 +1,4 @@
-"""The cluster's clock never decreases, and continues from the last stamp (dissertation 6.3)."""
+"""The cluster's clock never decreases, and continues from the last timestamp (dissertation 6.3)."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from tests.raft.alone import acknowledge, elected, established, sent
 from tests.raft.stage import Stage
 
 
-def test_the_clock_counts_milliseconds_from_the_last_stamp() -> None:
+def test_the_clock_counts_milliseconds_from_the_last_timestamp() -> None:
     clock = ClusterClock(1000, 50.0)
     assert clock.read(50.0) == 1000
     assert clock.read(50.25) == 1250
-    clock.stamped(5000, 51.0)
+    clock.note_timestamp(5000, 51.0)
     assert clock.read(52.0) == 6000
 
 
-def test_an_old_stamp_changes_nothing() -> None:
+def test_an_old_timestamp_changes_nothing() -> None:
     clock = ClusterClock(1000, 50.0)
-    clock.stamped(999, 60.0)
+    clock.note_timestamp(999, 60.0)
     assert clock.read(51.0) == 2000
 
 
@@ -49,24 +49,24 @@ def test_the_time_before_a_member_takes_part_does_not_count() -> None:
 @settings(max_examples=100, deadline=None)
 @given(
     st.lists(
-        st.tuples(st.sampled_from(["read", "stamped", "resume"]), st.floats(-5, 60), st.integers(0, 10_000))
+        st.tuples(st.sampled_from(["read", "appended", "resume"]), st.floats(-5, 60), st.integers(0, 10_000))
     )
 )
-def test_the_clock_never_goes_below_a_stamp_whatever_the_members_own_clock_does(
+def test_the_clock_never_goes_below_a_timestamp_whatever_the_members_own_clock_does(
     steps: list[tuple[str, float, int]],
 ) -> None:
     clock = ClusterClock(0, 0.0)
     highest = 0
     for verb, now, time in steps:
-        if verb == "stamped":
-            clock.stamped(time, now)
+        if verb == "appended":
+            clock.note_timestamp(time, now)
             highest = max(highest, time)
         elif verb == "resume":
             clock.resume(now)
         assert clock.read(now) >= highest
 
 
-def test_6_3_a_leader_stamps_each_entry_with_the_elapsed_time() -> None:
+def test_6_3_a_leader_timestamps_each_entry_with_the_elapsed_time() -> None:
     raft = established()
     before = raft.log.entry(raft.log.last_index).time
     raft.propose([b"a"], raft.now + 0.5)
@@ -75,7 +75,7 @@ def test_6_3_a_leader_stamps_each_entry_with_the_elapsed_time() -> None:
     acknowledge(raft, 2)
 
 
-def test_6_3_frequent_stamps_do_not_slow_the_clock_down() -> None:
+def test_6_3_frequent_timestamps_do_not_slow_the_clock_down() -> None:
     raft = established()
     started, before = raft.now, raft.clock.read(raft.now)
     for step in range(1, 401):
@@ -83,7 +83,7 @@ def test_6_3_frequent_stamps_do_not_slow_the_clock_down() -> None:
     assert raft.log.entry(raft.log.last_index).time - before == pytest.approx(250, abs=1)
 
 
-def test_6_3_a_new_leader_continues_from_the_last_stamp_in_its_log() -> None:
+def test_6_3_a_new_leader_continues_from_the_last_timestamp_in_its_log() -> None:
     stage = Stage()
     for leader in (1, 2, 3, 1):
         stage.elect(leader)
@@ -125,7 +125,7 @@ def test_a_paused_leader_without_followers_does_not_count_the_pause() -> None:
     assert before <= raft.clock.read(raft.now) <= before + 1000
 
 
-def test_the_stamps_of_truncated_entries_do_not_count() -> None:
+def test_the_timestamps_of_truncated_entries_do_not_count() -> None:
     stage = Stage()
     stage.elect(1)
     stage.isolate(1)

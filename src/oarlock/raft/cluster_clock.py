@@ -1,7 +1,7 @@
 """The cluster clock: a replicated time in milliseconds, which only advances while there is a leader.
 
 Client sessions and leases must expire at the same log entry on all members. Local clocks differ, so the
-leader stamps each entry with the cluster time (dissertation 6.3). A new leader continues from the last
+leader timestamps each entry with the cluster time (dissertation 6.3). A new leader continues from the last
 timestamp in its log, so the time never decreases. The new leader adds the time that has elapsed since that
 timestamp, excluding periods without a leader.
 
@@ -62,13 +62,13 @@ class ClusterClock:
         self._known_at = now - (limit - self.time) / 1000
         return True
 
-    def stamped(self, time: Milliseconds, now: float) -> None:
+    def note_timestamp(self, time: Milliseconds, now: float) -> None:
         """Adopt the timestamp of an appended entry."""
         if time < self.time:
             return
         if time == self.read(now):
             # This member's own timestamp. Keep the truncated fraction of a millisecond, or the clock would
-            # stop on a leader that stamps a thousand entries per second.
+            # stop on a leader that timestamps a thousand entries per second.
             self._known_at += (time - self.time) / 1000
         else:
             self._known_at = now

@@ -20,7 +20,7 @@ from oarlock.raft import (
     snapshot_sources,
     transfer,
 )
-from oarlock.raft.leader_state import LeaderState, leading_of, stamp
+from oarlock.raft.leader_state import LeaderState, leading_of, timestamp
 from oarlock.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -135,10 +135,10 @@ def timeout(raft: Raft) -> None:
     if not has_quorum(raft):
         raft.become_follower(raft.term, NOBODY, Reason.QUORUM_LOST)
         return
-    stamp(raft)
+    timestamp(raft)
     active_at = _quorum_active_at(raft)
     leading.awaits_paused_quorum = raft.now - active_at >= raft.config.election_timeout
-    # After a pause, `stamp` has resumed the clock, and must not subtract the same period again.
+    # After a pause, `timestamp` has resumed the clock, and must not subtract the same period again.
     raft.clock.led_at = max(raft.clock.led_at, active_at)
     if tick_heartbeat(raft):
         snapshot_sources.seek(raft)
@@ -281,7 +281,9 @@ def append_noop(raft: Raft) -> None:
 
 def extend_log(raft: Raft) -> None:
     """Append a no-op in the middle of a term."""
-    log_changes.append(raft, (Entry(raft.log.last_index + 1, raft.term, EntryKind.NOOP, b"", stamp(raft)),))
+    log_changes.append(
+        raft, (Entry(raft.log.last_index + 1, raft.term, EntryKind.NOOP, b"", timestamp(raft)),)
+    )
 
 
 def _tick_clock(raft: Raft) -> None:
@@ -295,7 +297,7 @@ def _tick_clock(raft: Raft) -> None:
 
 def log_time(raft: Raft, seconds: float) -> bool:
     """Append a no-op if the last entry is committed and at least `seconds` old. Return whether it did."""
-    leading, log, time = leading_of(raft), raft.log, stamp(raft)
+    leading, log, time = leading_of(raft), raft.log, timestamp(raft)
     if not raft.config.clock_interval or time - raft.clock.time < 1000 * seconds:
         return False
     if log.commit_index < log.last_index or leading.transfer is not None or raft.durable.disk_full:
@@ -319,8 +321,8 @@ def propose(raft: Raft, commands: Sequence[bytes]) -> Index:
 
 
 def _new_entries(raft: Raft, first: Index, term: Term, commands: Sequence[bytes]) -> list[Entry]:
-    """Return an entry for each command, stamped with the cluster time."""
-    kind, time = EntryKind.COMMAND, stamp(raft)
+    """Return an entry for each command, with the cluster time as its timestamp."""
+    kind, time = EntryKind.COMMAND, timestamp(raft)
     return [Entry(index, term, kind, command, time) for index, command in enumerate(commands, first)]
 
 

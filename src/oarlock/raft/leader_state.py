@@ -130,7 +130,7 @@ def responsive(raft: Raft, progress: Progress) -> bool:
     return raft.now - progress.heard_at < raft.config.election_timeout
 
 
-def stamp(raft: Raft) -> Milliseconds:
+def timestamp(raft: Raft) -> Milliseconds:
     """Return the cluster time for entries that the leader appends now."""
     if raft.now - raft.clock.led_at >= raft.config.election_timeout:
         raft.clock.resume(raft.now)  # this process was paused, and the cluster had no leader in the meantime

@@ -22,7 +22,7 @@ def append(raft: Raft, entries: Sequence[Entry]) -> None:
     if not entries:
         return
     raft.log.append(entries)
-    raft.clock.stamped(entries[-1].time, raft.now)
+    raft.clock.note_timestamp(entries[-1].time, raft.now)
     if raft.trace is not None:
         raft.trace(trace.EntriesAppended(raft.id, entries[0].index, entries[-1].index, entries[-1].term))
     if raft.configurations.appended(entries):
@@ -45,7 +45,7 @@ def replace_by_snapshot(raft: Raft, snapshot: Snapshot) -> None:
     raft.log.restart(CompactedPrefix(snapshot.index, snapshot.term))
     raft.durable.restarted()
     raft.configurations.restarted(snapshot)
-    raft.clock.stamped(snapshot.time, raft.now)
+    raft.clock.note_timestamp(snapshot.time, raft.now)
     raft.tell(trace.SnapshotInstalled(raft.id, snapshot.index, snapshot.term))
     raft.configuration_changed()
 

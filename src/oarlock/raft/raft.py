@@ -38,7 +38,7 @@ from oarlock.raft.cluster_clock import ClusterClock
 from oarlock.raft.config import Config
 from oarlock.raft.durability import Durability
 from oarlock.raft.election_timer import ElectionTimer
-from oarlock.raft.leader_state import LeaderState, leading_of, stamp
+from oarlock.raft.leader_state import LeaderState, leading_of, timestamp
 from oarlock.raft.log import RaftLog
 from oarlock.raft.membership import ConfigurationHistory
 from oarlock.raft.messages import (
@@ -141,7 +141,7 @@ class Raft:
         self.configurations.compacted(self.log.base_index)
         self.clock = ClusterClock(covered.time, now)
         if entries:
-            self.clock.stamped(entries[-1].time, now)
+            self.clock.note_timestamp(entries[-1].time, now)
         self.outbox = Outbox()
         self.apply_policy = ApplyPolicy()
         self.role = Role.FOLLOWER
@@ -395,7 +395,7 @@ class Raft:
     def next_timestamp(self, now: float) -> int:
         """Return the cluster time of the entries that this leader would append now."""
         self.now = now
-        return stamp(self)
+        return timestamp(self)
 
     def forward(self, batch: int, commands: Sequence[bytes], now: float) -> None:
         """Forward commands to the leader, at most once. `Ready.rejected_batches` reports a rejection.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from oarlock.errors import ChangeReason, ChangeRefused
 from oarlock.raft import log_changes, transfer
-from oarlock.raft.leader_state import leading_of, responsive, stamp
+from oarlock.raft.leader_state import leading_of, responsive, timestamp
 from oarlock.raft.membership import after_joint, encode_configuration, planned
 from oarlock.raft.messages import TimeoutNow
 from oarlock.raft.progress import Progress, ProgressState
@@ -133,7 +133,7 @@ def _append(raft: Raft, configuration: Configuration) -> Index:
     index = raft.log.last_index + 1
     data = encode_configuration(configuration)
     leading_of(raft).uncommitted_bytes += len(data)
-    log_changes.append(raft, (Entry(index, raft.term, EntryKind.CONFIGURATION, data, stamp(raft)),))
+    log_changes.append(raft, (Entry(index, raft.term, EntryKind.CONFIGURATION, data, timestamp(raft)),))
     return index
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from oarlock.errors import InvariantViolated
-from oarlock.raft.leader_state import leading_of, stamp
+from oarlock.raft.leader_state import leading_of, timestamp
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply
 from oarlock.raft.progress import Progress, ProgressState
 from oarlock.raft.types import Entry, Index, NodeId
@@ -91,6 +91,6 @@ def _send_append(raft: Raft, peer: NodeId, progress: Progress, entries: tuple[En
             round=progress.round_sent,
             stored_index=log.stored_index,
             early_after=progress.snapshot_transfer.buffer_after,
-            time=0 if entries else stamp(raft),
+            time=0 if entries else timestamp(raft),
         )
     )

@@ -10,7 +10,7 @@ from oarlock.errors import UsageError
 from oarlock.library.named.client.json_values import to_json
 from oarlock.library.named.state.job_info import describe
 from oarlock.library.named.state.job_messages import Page
-from oarlock.library.named.state.job_queue import STAMP
+from oarlock.library.named.state.job_queue import TIMESTAMP
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.client import Cluster, RemoteAccess
 from oarlock.library.remote.endpoints import Endpoints
@@ -30,7 +30,7 @@ def lacks_query(error: Exception) -> bool:
 def job_rows(page: Page) -> Iterator[dict[str, Any]]:
     """Yield the jobs of a page as JSON data, with the attributes of `JobInfo`."""
     for listed in page.jobs:
-        job = describe(listed, page.time, lambda stored: to_json(stored[STAMP.size :]))
+        job = describe(listed, page.time, lambda stored: to_json(stored[TIMESTAMP.size :]))
         names = [field.name for field in dataclasses.fields(job) if field.repr]
         yield {name: getattr(job, name) for name in (*names, "item")}
 

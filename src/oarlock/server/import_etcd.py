@@ -85,7 +85,12 @@ def _import(directory: Path, theirs: Path) -> None:
         restored = None  # corrupt leftovers must not stop a member that has its own data
     before = read_file(files, directory / IMPORTED, _ImportRecord)
     if restored is None:
-        if has_data and before is not None and database.exists() and before.database != _stamp(database):
+        if (
+            has_data
+            and before is not None
+            and database.exists()
+            and before.database != _size_and_time(database)
+        ):
             raise DataDirError(
                 f"{directory}: etcd has run here since the import, and this member lacks what etcd "
                 f"wrote. To keep the member's data, remove {theirs}. To use etcd's, give this member another "
@@ -98,7 +103,7 @@ def _import(directory: Path, theirs: Path) -> None:
             "restore. Give this member another --data-dir, and create that from etcd's data with "
             f"`oarlock snapshot restore {database}` (docs/guide/server/space.md#coming-from-etcd)"
         )
-    done = _ImportRecord(_stamp(database), complete=True)
+    done = _ImportRecord(_size_and_time(database), complete=True)
     if has_data and (before is None or before.database != done.database):
         raise DataDirError(
             f"{directory}: has this member's data, and a restore of etcd that was not imported. To keep the "
@@ -127,7 +132,7 @@ def _import(directory: Path, theirs: Path) -> None:
         write_file(files, directory, IMPORTED, done)
 
 
-def _stamp(database: Path) -> tuple[int, int]:
+def _size_and_time(database: Path) -> tuple[int, int]:
     status = database.stat()
     return status.st_size, int(status.st_mtime)
 

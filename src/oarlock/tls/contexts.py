@@ -114,7 +114,7 @@ class RenewedContext(ssl.SSLContext):
         context.certificates = certificates
         context._make = make
         context._chains = Chains()
-        context._seen = _stamps(certificates.files)
+        context._seen = _versions_of(certificates.files)
         if certificates.files:
             context._load()
         return context
@@ -165,7 +165,7 @@ class RenewedContext(ssl.SSLContext):
         # Loading the system trust store is slow and cannot fail, so it is deferred until first use.
         if self._current is None:
             self._current = self._make()
-        seen = _stamps(self.certificates.files)
+        seen = _versions_of(self.certificates.files)
         if seen != self._seen:
             self._seen = seen
             try:
@@ -284,12 +284,12 @@ def _listed(names: str) -> list[str]:
     return [name for part in names.split(",") if (name := part.strip())]
 
 
-def _stamps(files: Sequence[str]) -> tuple[object, ...]:
+def _versions_of(files: Sequence[str]) -> tuple[object, ...]:
     """Return a value that changes whenever a file changes."""
-    return tuple(map(_stamp, dict.fromkeys(files)))
+    return tuple(map(_version_of, dict.fromkeys(files)))
 
 
-def _stamp(file: str) -> object:
+def _version_of(file: str) -> object:
     try:
         if isinstance(file, pem.Source):
             return file.pem()

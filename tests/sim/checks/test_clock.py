@@ -10,7 +10,7 @@ from tests.raft.alone import established
 from tests.sim.checks.test_logs import core
 
 
-def stamped(raft: Raft, time: int, now: float) -> None:
+def timestamped(raft: Raft, time: int, now: float) -> None:
     """Return a member with an entry that has this stamp, from a leader."""
     raft.now = raft.timer.heard_leader_at = now
     raft.clock.time = time
@@ -30,7 +30,7 @@ def test_a_new_leader_counts_only_the_time_for_which_it_knew_of_a_leader(time: i
     violations: list[str] = []
     checker, raft = ClockChecker(violations.append), core(1, term=2)
     checker.started("n1", raft)
-    stamped(raft, 5000, now=10.0)
+    timestamped(raft, 5000, now=10.0)
     checker.stepped("n1", raft)
     raft.now = raft.timer.heard_leader_at = 10.5
     checker.stepped("n1", raft)
@@ -45,7 +45,7 @@ def test_a_new_leader_counts_only_the_time_for_which_it_knew_of_a_leader(time: i
 def test_time_before_a_restart_does_not_count() -> None:
     violations: list[str] = []
     checker, raft = ClockChecker(violations.append), core(1, term=2)
-    stamped(raft, 5000, now=10.0)
+    timestamped(raft, 5000, now=10.0)
     checker.started("n1", raft)
     checker.appended("n1", raft, elected(raft, 5300, now=10.3))
     assert len(violations) == 1

@@ -171,7 +171,7 @@ class Components:
 
 
 def _age_of(runtime: Runtime, command: Command) -> float | None:
-    """Return the seconds since a command was appended. Only the leader that has stamped it knows them."""
+    """Return the seconds since a command was appended. Only the leader that has appended it knows them."""
     if runtime.raft.leading is None or runtime.raft.term != command.term:
         return None
     return (runtime.cluster_time - command.time) / 1000

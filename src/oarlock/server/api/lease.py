@@ -31,7 +31,7 @@ from oarlock.server.api.unlogged_renewals import (
     EXPIRE_MAX,
     NO_LEASE,
     POLL_SECONDS,
-    STAMP_SECONDS,
+    TIMESTAMP_SECONDS,
     UnloggedRenewals,
 )
 from oarlock.server.kv import (
@@ -206,18 +206,20 @@ class LeaseService(Service):
         """Revoke expired leases while this member is the leader. Runs until cancelled."""
         if self._unlogged is not None:
             await self._unlogged.run()
-        replica, stamped_at = self._replica, 0
+        replica, logged_at = self._replica, 0
         while True:
             await asyncio.sleep(POLL_SECONDS)
             try:
                 while replica.leader_id == replica.node_id:
                     now = replica.cluster_time
                     due = self._store.leases.due(now, EXPIRE_MAX)
-                    if not due and (now - stamped_at < 1000 * STAMP_SECONDS or not self._store.leases.any()):
+                    if not due and (
+                        now - logged_at < 1000 * TIMESTAMP_SECONDS or not self._store.leases.any()
+                    ):
                         break
                     command = LEASE_EXPIRE + msgspec.msgpack.encode(Expire(tuple(due)))
                     await replica.submit(command, timeout=self._limits.timeout)
-                    stamped_at = now
+                    logged_at = now
             except RequestError as error:
                 _log.debug("could not revoke the expired leases yet: %s", error)
 

@@ -43,7 +43,7 @@ EXPIRE_MAX = 200
 """Maximum number of expired leases in one command: about 5 ms of work for each member."""
 BATCH_MAX = 10_000
 """Number of leases that are renewed or scanned per batch: about 10 ms of work."""
-STAMP_SECONDS = 10.0
+TIMESTAMP_SECONDS = 10.0
 """While leases exist, the leader appends a timestamp to the Raft log at least this often.
 
 After a restart of all members, the cluster clock resumes from the last timestamp in the log, so each lease is
@@ -166,7 +166,7 @@ class UnloggedRenewals:
             if not expired:
                 break
             await self._log(LEASE_EXPIRE, Expire(tuple(expired)), term)
-        old = self._replica.cluster_time - self._logged_at >= 1000 * STAMP_SECONDS
+        old = self._replica.cluster_time - self._logged_at >= 1000 * TIMESTAMP_SECONDS
         if old and self._store.leases.any():
             await self._now(term)
 

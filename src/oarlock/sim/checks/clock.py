@@ -20,7 +20,7 @@ ROUNDING = 2
 class _ClockReading(msgspec.Struct):
     """A member's latest cluster clock timestamp, and when the member last had a leader."""
 
-    stamp: int
+    timestamp: int
     """Milliseconds on the cluster clock."""
     at: float
     """When the member received the timestamp, in seconds on its local clock."""
@@ -48,8 +48,8 @@ class ClockChecker:
     def stepped(self, name: str, raft: Raft) -> None:
         """Record that a member has handled messages or received a new timestamp."""
         known = self._known[name]
-        if known.stamp != raft.clock.time:
-            known.stamp, known.at = raft.clock.time, raft.now
+        if known.timestamp != raft.clock.time:
+            known.timestamp, known.at = raft.clock.time, raft.now
         # A heartbeat may arrive together with TimeoutNow, after which the member has forgotten it.
         takes_over = known.was_follower and raft.role is Role.CANDIDATE and raft.leader_silence == 0.0
         has_leader = raft.role is Role.LEADER or takes_over
@@ -71,11 +71,11 @@ class ClockChecker:
             return  # the member is starting
         if raft.role is Role.LEADER and raft.log.term_at(entry.index - 1) != entry.term:
             # Use the new leader's local clock, so that drift and late messages cause no false positives.
-            counted = entry.time - known.stamp
+            counted = entry.time - known.timestamp
             led = max(known.led - known.at, 0.0)
             reported, at = raft.clock.report
             if at >= known.at:  # a peer knew of a leader for longer
-                led = max(led, (reported - known.stamp) / 1000 + max(known.led - at, 0.0))
+                led = max(led, (reported - known.timestamp) / 1000 + max(known.led - at, 0.0))
             if counted > 1000 * led + ROUNDING:
                 self._on_violation(
                     f"the cluster's clock advances without a leader: {name}, elected in term {raft.term}, "

@@ -14,7 +14,7 @@ from oarlock.host.durability import sync, sync_name
 from oarlock.sqlite.backend import split_snapshot
 from oarlock.sqlite.connection import connect
 from oarlock.sqlite.plain.source import SUFFIXES
-from oarlock.sqlite.plain.stamp import write_stamp
+from oarlock.sqlite.plain.version_view import write_version_view
 
 
 def check_unused(path: Path) -> None:
@@ -40,7 +40,7 @@ def export(snapshot: Iterable[bytes], path: Path) -> None:
                     unfinished = max(unfinished - len(chunk), 0)
                 file.flush()
                 with closing(connect(temporary)) as database:
-                    write_stamp(database, head.version, head.schema)
+                    write_version_view(database, head.version, head.schema)
                 sync(file.fileno())
             check_unused(path)
             temporary.rename(path)

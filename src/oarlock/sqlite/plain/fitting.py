@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from oarlock.errors import UsageError
-from oarlock.sqlite.plain.stamp import VIEW, Stamp, definitions_in
+from oarlock.sqlite.plain.version_view import VIEW, VersionView, definitions_in
 from oarlock.sqlite.table_facts import facts_of, words_in
 
 _log = logging.getLogger("oarlock.library")
@@ -55,7 +55,7 @@ def _more_facts(
 
 
 def find_version(
-    path: Path, label: str, file: Outline, stamp: Stamp | None, known: dict[int, Outline]
+    path: Path, label: str, file: Outline, view: VersionView | None, known: dict[int, Outline]
 ) -> int:
     """Return the version of a file, or raise `UsageError`.
 
@@ -64,17 +64,17 @@ def find_version(
     """
     if not any(_USER_VERSION in each for each in known.values()):
         file = {name: facts for name, facts in file.items() if name != _USER_VERSION}
-    if stamp is not None:
-        if not isinstance(stamp.version, int) or not 1 <= stamp.version <= max(known):
+    if view is not None:
+        if not isinstance(view.version, int) or not 1 <= view.version <= max(known):
             raise UsageError(
-                f"the view {VIEW} in {path} names version {stamp.version}, but {label} has version "
+                f"the view {VIEW} in {path} names version {view.version}, but {label} has version "
                 f"{max(known)}: use the code that belongs to the file"
             )
-        version = min(each for each in known if each >= stamp.version)
+        version = min(each for each in known if each >= view.version)
         known = {version: known[version]}
         # Commands can create tables, and an upgrade with `create_all` follows today's models.
         is_related = not known[version] or file.keys() & known[version].keys()
-        if stamp.is_intact and is_related and file.get(_REVISION) == known[version].get(_REVISION):
+        if view.is_intact and is_related and file.get(_REVISION) == known[version].get(_REVISION):
             _warn_of_missing_parts(path, label, file, known[version])
             return version
     differences = {version: [*_differences(file, each)] for version, each in known.items()}

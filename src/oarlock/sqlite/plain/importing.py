@@ -28,7 +28,7 @@ from oarlock.sqlite.machine import SqliteMachine
 from oarlock.sqlite.plain.behavior import warn_of_changes
 from oarlock.sqlite.plain.fitting import find_version, outline_of
 from oarlock.sqlite.plain.source import check_rows, copy_database, private_copy
-from oarlock.sqlite.plain.stamp import read_stamp
+from oarlock.sqlite.plain.version_view import read_version_view
 from oarlock.sqlite.working_copy import PREFIX
 
 
@@ -55,8 +55,8 @@ def imported(path: Path, machine: object, parent: Path) -> Iterator[tuple[str, I
                 _take_version_of(path, source, adapter)
                 check_rows(path, source)
                 digest = copy_database(source, rows)
-                stamp = read_stamp(source, backend.store.schema)
-                warn_of_changes(path, source, is_export=stamp is not None and stamp.is_intact)
+                view = read_version_view(source, backend.store.schema)
+                warn_of_changes(path, source, is_export=view is not None and view.is_intact)
             with rows.open("rb") as file:
                 backend.store.replace(backend.store.load(iter(lambda: file.read(1 << 20), b"")))
             rows.unlink()
@@ -87,10 +87,10 @@ def _take_version_of(path: Path, source: sqlite3.Connection, adapter: MachineAda
         with closing(connect(store.copy.path)) as declared:
             outlines[version] = outline_of(declared, with_order=with_order)
         upgrades[version] = log.upgrades.copy()
-    outline, stamp = outline_of(source, with_order=with_order), read_stamp(source, store.schema)
-    if not outline and stamp is None:
+    outline, view = outline_of(source, with_order=with_order), read_version_view(source, store.schema)
+    if not outline and view is None:
         raise UsageError(f"{path} has no tables: if it is a copy, also copy {path.name}-wal")
-    version = find_version(path, store.label, outline, stamp, outlines)
+    version = find_version(path, store.label, outline, view, outlines)
     adapter.cluster_version.number, log.upgrades = version, upgrades[version]
 
 

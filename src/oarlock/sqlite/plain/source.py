@@ -15,7 +15,7 @@ from typing import Any
 
 from oarlock.errors import StorageError, UsageError
 from oarlock.sqlite.connection import ROWID_LIMIT, ROWID_TOO_HIGH, connect
-from oarlock.sqlite.plain.stamp import definitions_in
+from oarlock.sqlite.plain.version_view import definitions_in
 from oarlock.sqlite.schema import OWN_NUMBERS, Table, quoted, shadow_tables, tables_of
 
 SUFFIXES = ("", "-wal", "-journal")

@@ -13,7 +13,7 @@ from oarlock.library.named.client.job_level import has_jobs, require_jobs
 from oarlock.library.named.client.named_job import NamedJob, NamedSource
 from oarlock.library.named.state.job_info import JobInfo, describe
 from oarlock.library.named.state.job_messages import Page, check_keys
-from oarlock.library.named.state.job_queue import STAMP, JobState
+from oarlock.library.named.state.job_queue import TIMESTAMP, JobState
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.watch import Watch
@@ -130,7 +130,7 @@ class QueueCalls(Named, Generic[V]):
         return await self._submit(Structures.queue_clear_dead)
 
     def _item(self, stored: bytes) -> V:
-        item: V = self._values.decode(stored[STAMP.size :], self.name, self._retired)
+        item: V = self._values.decode(stored[TIMESTAMP.size :], self.name, self._retired)
         return item
 
     def _describe(self, page: Page) -> list[JobInfo[V]]:

@@ -30,7 +30,7 @@ from oarlock.machine.built_in.cleanup import release
 from oarlock.machine.built_in.timeline import Bound, Run, Timeline
 from oarlock.machine.clock import running_epoch
 
-STAMP = struct.Struct(">d")
+TIMESTAMP = struct.Struct(">d")
 """Precedes each item of a queue: the cluster time from which it was first available."""
 JobState = Literal["waiting", "delayed", "running", "dead"]
 FIRST: Bound = (-1.0, 0)
@@ -82,18 +82,18 @@ class JobEntry(msgspec.Struct, array_like=True):
         return self.id if self.history is None else self.history.job
 
     @property
-    def stamp(self) -> float:
-        stamp: float = STAMP.unpack_from(self.item)[0]
-        return stamp
+    def timestamp(self) -> float:
+        timestamp: float = TIMESTAMP.unpack_from(self.item)[0]
+        return timestamp
 
     @property
     def arrival(self) -> Bound:
         """The order in which waiting jobs are listed."""
-        return self.stamp if self.history is None else self.history.ready, self.id
+        return self.timestamp if self.history is None else self.history.ready, self.id
 
     def past(self) -> History:
         """Return the history, which is implied for a job to which nothing has happened."""
-        return self.history or History(self.id, stamp := self.stamp, stamp)
+        return self.history or History(self.id, timestamp := self.timestamp, timestamp)
 
     def state(self, time: float) -> JobState:
         if self.token == DEAD:
@@ -342,4 +342,4 @@ class JobQueue(PriorityQueue[bytes]):
             (entry for _, entry in islice(self.candidates("waiting", FIRST, time), _SEARCHED_MAX)),
             self.__oarlock_first__(_SEARCHED_MAX),
         )
-        return min((each.stamp for each in found if each.state(time) == "waiting"), default=None)
+        return min((each.timestamp for each in found if each.state(time) == "waiting"), default=None)

@@ -13,7 +13,7 @@ from oarlock.batteries.queue import Stored as StoredQueue
 from oarlock.batteries.queue import Task, check_attempt_limit
 from oarlock.library.named.state.job_info import error_of
 from oarlock.library.named.state.job_messages import ERROR_BYTES_MAX, Listed, Page, Report, Taken, cut
-from oarlock.library.named.state.job_queue import FIRST, STAMP, JobEntry, JobQueue, JobState
+from oarlock.library.named.state.job_queue import FIRST, TIMESTAMP, JobEntry, JobQueue, JobState
 from oarlock.library.named.state.kinds import ITEM_BYTES, Structure, StructureInfo
 from oarlock.library.named.state.rehearsal import Change
 from oarlock.library.named.state.schemas import completed, reference_of, strip
@@ -63,7 +63,7 @@ class QueueKind(Structure):
             return battery.keys[key]
         battery._need_room()
         schemas: dict[bytes, bytes] = {}
-        stored = strip(STAMP.pack(now() + delay) + item, schemas)
+        stored = strip(TIMESTAMP.pack(now() + delay) + item, schemas)
         job = battery.add(stored, priority, delay, key or "")
         self.item_bytes += ITEM_BYTES + len(stored)
         self._traffic.added += 1
@@ -233,14 +233,14 @@ def _error_line(entry: JobEntry, time: float) -> str:
 
 def rehearse_put(change: Change[QueueKind], items: list[bytes], keys: list[str | None], delay: float) -> None:
     """Count the items that no key suppresses. `notes` says for each key that has changed if it is in use."""
-    stamp, used = STAMP.pack(now() + delay), change.found.battery.keys
+    timestamp, used = TIMESTAMP.pack(now() + delay), change.found.battery.keys
     for item, key in zip(items, keys, strict=True):
         if key is not None:
             if change.notes.get(key, key in used):
                 continue
             change.notes[key] = True
             change.item_bytes += len(key.encode())
-        change.add([stamp + item])
+        change.add([timestamp + item])
 
 
 def rehearse_holds(change: Change[QueueKind], token: int) -> bool:

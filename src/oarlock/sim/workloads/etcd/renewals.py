@@ -27,7 +27,7 @@ class LeaseLifetimes:
     """When each lease was granted, and when it was revoked or expired, according to the Raft log."""
 
     def __init__(self) -> None:
-        self._stamps: list[tuple[int, int]] = []
+        self._timestamps: list[tuple[int, int]] = []
         """Index and time of each command."""
         self._begun: dict[int, int] = {}
         """For each lease, the log index at which the lease was granted."""
@@ -41,7 +41,7 @@ class LeaseLifetimes:
         Args:
             revoked: whether the command is a client's revocation.
         """
-        self._stamps.append((index, time))
+        self._timestamps.append((index, time))
         now = {*leases}
         for lease in sorted(now - self._begun.keys()):
             self._begun[lease] = index
@@ -58,8 +58,8 @@ class LeaseLifetimes:
         if existed != bool(response.ttl):
             return f"a leader answered the renewal of lease {lease} at index {renewal.index} with {response}"
         # The renewal arrived no earlier than the timestamp of the last command applied by then.
-        place = bisect_right(self._stamps, (renewal.began, _NEVER))
-        arrived = self._stamps[place - 1][1] if place else 0
+        place = bisect_right(self._timestamps, (renewal.began, _NEVER))
+        arrived = self._timestamps[place - 1][1] if place else 0
         if not response.ttl or lease in self._revoked or ended_at >= arrived + 1000 * response.ttl:
             return None
         return (

@@ -25,11 +25,11 @@ class Row(NamedTuple):
     payment: int
     fee: int
     total: int
-    stamp: str
+    timestamp: str
 
     @property
     def receipt(self) -> Receipt:
-        return self.position, self.total, self.stamp
+        return self.position, self.total, self.timestamp
 
 
 def problem_of_ledger(rows: Sequence[Row]) -> str | None:

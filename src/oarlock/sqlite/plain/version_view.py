@@ -19,7 +19,7 @@ _DEFINITIONS = f"""
     order by type != 'table', rowid"""
 
 
-class Stamp(NamedTuple):
+class VersionView(NamedTuple):
     """What the view says."""
 
     version: object
@@ -32,15 +32,15 @@ def definitions_in(database: sqlite3.Connection) -> list[tuple[str, str, str]]:
     return database.execute(_DEFINITIONS).fetchall()
 
 
-def write_stamp(database: sqlite3.Connection, version: int, schema: str) -> None:
+def write_version_view(database: sqlite3.Connection, version: int, schema: str) -> None:
     database.execute(f"create view {VIEW} (version, checksum) as select {version}, {_sum(database, schema)}")
 
 
-def read_stamp(database: sqlite3.Connection, schema: str) -> Stamp | None:
+def read_version_view(database: sqlite3.Connection, schema: str) -> VersionView | None:
     if not database.execute("select 1 from pragma_table_list(?) where type = 'view'", (VIEW,)).fetchall():
         return None
     version, *rest = database.execute(f"select * from {VIEW}").fetchone() or [None]
-    return Stamp(version, rest == [_sum(database, schema)])
+    return VersionView(version, rest == [_sum(database, schema)])
 
 
 def _sum(database: sqlite3.Connection, schema: str) -> int:
