@@ -116,7 +116,7 @@ async def test_a_replay_that_another_sqlite_changes_is_refused(cluster: Cluster,
     await until(lambda: not check._is_unrecorded)
     await close_without_snapshot(replica)
     monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
-    monkeypatch.setattr("oarlock.sqlite.chance.Chance._native", lambda *_: "another day")
+    monkeypatch.setattr("oarlock.sqlite.volatile.VolatileFunctions._native", lambda *_: "another day")
     with pytest.raises(oarlock.IncompatibleCode, match=r"in notes.*SQLite has changed"):
         await cluster.start(Rounding)
 
@@ -140,7 +140,7 @@ async def test_an_earlier_state_names_the_sqlite_that_it_needs(
     first = next(each.index for each in Past(tmp_path / "a").entries() if b"notes" in each.data)
     advice = f"use a Python with SQLite {sqlite3.sqlite_version}"
     monkeypatch.setattr(sqlite3, "sqlite_version", "3.99.0")
-    monkeypatch.setattr("oarlock.sqlite.chance.Chance._native", lambda *_: "another day")
+    monkeypatch.setattr("oarlock.sqlite.volatile.VolatileFunctions._native", lambda *_: "another day")
     with pytest.raises(oarlock.IncompatibleCode, match=rf"in notes.*{advice}.*SQLite 3\.99\.0"):
         await asyncio.to_thread(oarlock.replay, Rounding(), tmp_path / "a", until=max(recorded.states))
     recorded.states.clear()

@@ -14,13 +14,13 @@ from typing import Any, NoReturn, Self
 
 from oarlock.errors import UsageError
 from oarlock.sqlite.calls import Call, running_call
-from oarlock.sqlite.chance import NEEDS_UPGRADE
 from oarlock.sqlite.connection import Cursor as Result
 from oarlock.sqlite.machine import Database, Parameters
 from oarlock.sqlite.savepoints import Savepoint, Savepoints
 from oarlock.sqlite.schema import find_tokens, statements_in
 from oarlock.sqlite.statements import dropped_by, examine
 from oarlock.sqlite.store import Store
+from oarlock.sqlite.volatile import NEEDS_UPGRADE
 
 DRIVER = "oarlock"
 _NO_RESULT = Result((), None)
@@ -130,7 +130,7 @@ class Connection:
         """Begin a transaction if a statement needs one, and return where to run the statement."""
         statement = examine(sql)
         if (statement.may_write or statement.verb == "savepoint") and (savepoints := self._savepoints()):
-            if not self._store.copy.writer.chance.is_allowed:  # compat-level: 4
+            if not self._store.copy.writer.volatile.is_allowed:  # compat-level: 4
                 raise UsageError(f"SQLAlchemy cannot write yet, because {NEEDS_UPGRADE}")
             is_definition = statement.changes_schema or statement.verb == "pragma"
             if self._transaction is not None:

@@ -208,7 +208,7 @@ class SqliteBackend(Backend):
         return results
 
     def transact(self, method: Callable[..., T], *arguments: Any) -> T:
-        self.store.copy.writer.allow_chance(False)
+        self.store.copy.writer.allow_volatile(False)
         return run_call(partial(self.store.copy.transact, method, arguments))
 
     def check_storage(self) -> None:
@@ -228,7 +228,7 @@ class SqliteBackend(Backend):
         raise TakesLong(beside)
 
     def _run_upgrades(self, upgrades: Upgrades, index: int, milliseconds: int) -> None:
-        self.store.copy.writer.allow_chance(False)
+        self.store.copy.writer.allow_volatile(False)
         for version, method in upgrades:
             try:
                 with at_version(version), CommandClock(milliseconds):

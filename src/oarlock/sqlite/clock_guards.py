@@ -1,6 +1,6 @@
 """Keeps the current time out of indexes, CHECKs and generated columns, where it would corrupt the database.
 
-SQLite's own date functions refuse that, but those of `oarlock.sqlite.chance` cannot see who calls them. The
+SQLite's own date functions refuse that, but those of `oarlock.sqlite.volatile` cannot see who calls them. The
 word 'now' may even be a stored value. So a table whose definitions call a date function gets temporary
 triggers. If a statement has read the clock, they examine the arguments of those calls for each written row.
 """
@@ -12,8 +12,8 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
-from oarlock.sqlite.chance import DATE_FUNCTIONS, NOT_IN_DEFINITIONS
 from oarlock.sqlite.schema import find_tokens, quoted
+from oarlock.sqlite.volatile import DATE_FUNCTIONS, NOT_IN_DEFINITIONS
 
 Run = Callable[[str], list[Any]]
 

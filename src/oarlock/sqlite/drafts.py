@@ -29,7 +29,7 @@ class Draft:
         copy, writer = self._copy, self._writer
         copy.writing.acquire()
         try:
-            writer.allow_chance(True)
+            writer.allow_volatile(True)
             copy.prepare_for_transaction(allows_checkpoints=not copy.is_held)
             self._deferred = None if self._migrates else copy.deferred_keys()
             if self._migrates:

@@ -44,7 +44,7 @@ class Logged(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """None for a statement of Oarlock's own, such as the savepoint of a nested command."""
     outcome: Outcome
     drawn: list[Any]
-    """See `oarlock.sqlite.chance`."""
+    """See `oarlock.sqlite.volatile`."""
 
 
 class Frame(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -6,9 +6,15 @@ import sqlite3
 from functools import partial
 
 from oarlock.errors import UsageError
-from oarlock.sqlite.chance import DATE_FUNCTIONS, LOCAL_FUNCTIONS, Chance, built_in_functions, dependency_of
 from oarlock.sqlite.clock_guards import DEPENDENCY_OF, HAS_READ_CLOCK
 from oarlock.sqlite.schema import OWN_NUMBERS
+from oarlock.sqlite.volatile import (
+    DATE_FUNCTIONS,
+    LOCAL_FUNCTIONS,
+    VolatileFunctions,
+    built_in_functions,
+    dependency_of,
+)
 from oarlock.sqlite.written_tables import WrittenTables
 
 PRIVATE, LOCKED = "oarlock", "oarlock locked"
@@ -70,12 +76,12 @@ class Rules:
         self._written = written
         self.is_suspended = self.is_logged = self.is_migrating = False
         self.error: BaseException | None = None
-        self.chance = Chance()
+        self.volatile = VolatileFunctions()
 
     @property
     def runs_everywhere(self) -> bool:  # compat-data: 0.7
         """Whether every member runs the present command, which then has to do what it did on 0.7."""
-        return self._written is not None and not self.chance.is_allowed
+        return self._written is not None and not self.volatile.is_allowed
 
     def authorize(
         self, action: int, name: str | None, detail: str | None, database: str | None, _: object
@@ -133,19 +139,19 @@ class Rules:
 
     def override_functions(self, connection: sqlite3.Connection) -> None:
         """Replace the nondeterministic functions, also where a column's default or a trigger calls them."""
-        function = partial(self.chance.function, on_error=self._note_error)
+        function = partial(self.volatile.function, on_error=self._note_error)
         for name in LOCAL_FUNCTIONS:
             connection.create_function(name, -1, function(name))
         for name in DATE_FUNCTIONS.keys() & built_in_functions():
             connection.create_function(name, -1, function(name), deterministic=True)
-        connection.create_function(HAS_READ_CLOCK, 0, lambda: self.chance.has_read_clock)
+        connection.create_function(HAS_READ_CLOCK, 0, lambda: self.volatile.has_read_clock)
         connection.create_function(DEPENDENCY_OF, -1, dependency_of)
 
     def _note_error(self, error: BaseException) -> None:
         self.error = error
 
     def close(self) -> None:
-        self.chance.close()
+        self.volatile.close()
 
 
 def _basic_objection(action: int, name: str, database: str | None) -> str:

@@ -150,13 +150,13 @@ class Store:
     def _create_initial(self) -> WorkingCopy:
         copy = self.load(())
         try:
-            copy.writer.allow_chance(True)
+            copy.writer.allow_volatile(True)
             copy.migrate(partial(self.run_schema, copy))
         except (sqlite3.Error, UsageError) as error:
             copy.close()
             problem = _IS_DUMP if has_transaction(self.schema) else error
             raise UsageError(f"{self.label}.schema is invalid: {problem}") from None
-        self.is_provisional = copy.writer.chance.has_drawn
+        self.is_provisional = copy.writer.volatile.has_drawn
         return copy
 
     def run_schema(self, copy: WorkingCopy) -> None:

@@ -301,7 +301,7 @@ class WorkingCopy:
         """Run the logged statements of one transaction. After an exception, the state is undefined."""
         writer = self.writer
         with self.writing:
-            writer.allow_chance(True)
+            writer.allow_volatile(True)
             if not writer.raw.in_transaction:
                 self.prepare_for_transaction(allows_checkpoints=not (self.is_held or migrates))
                 if migrates:

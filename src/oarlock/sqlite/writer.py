@@ -64,17 +64,17 @@ class Writer(Connection):
 
     def __init__(self, path: Path) -> None:
         super().__init__(path, writes=True)
-        self.chance = self._rules.chance
+        self.volatile = self._rules.volatile
         self.recording: Recording | None = None
         self.reverses_rows = self.is_exhausted = False
         self.savepoints: Savepoints | None = None
         self.full_text = FullText(self.run)
 
-    def allow_chance(self, is_allowed: bool) -> None:
+    def allow_volatile(self, is_allowed: bool) -> None:
         """Choose between today's rules, and those for commands that run on every member."""
-        if is_allowed != self.chance.is_allowed:
+        if is_allowed != self.volatile.is_allowed:
             (renew_guards if is_allowed else remove_guards)(self.run)
-            self.chance.is_allowed = is_allowed
+            self.volatile.is_allowed = is_allowed
             self.raw.set_authorizer(self._rules.authorize)  # Cached statements have to ask again.
 
     def call(self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
@@ -99,11 +99,11 @@ class Writer(Connection):
 
     def execute(self, sql: str, parameters: Any, *, at_once: bool = False) -> Cursor:
         statement = examine(sql)
-        if not (statement.may_write and self.chance.is_allowed):
-            is_savepoint = statement.verb in ("savepoint", "release", "rollback") and self.chance.is_allowed
+        if not (statement.may_write and self.volatile.is_allowed):
+            is_savepoint = statement.verb in ("savepoint", "release", "rollback") and self.volatile.is_allowed
             if is_savepoint and self.savepoints is not None and self.savepoints.execute(sql):
                 return Cursor((), None)
-            self.chance.begin()
+            self.volatile.begin()
             return super().execute(sql, parameters, at_once=at_once)
         parameters = plain_parameters(parameters)
         self._prepare(statement, parameters)
@@ -113,7 +113,7 @@ class Writer(Connection):
                 self.may_have_new_schema = True
                 self._run_checked(*TOUCH_SCHEMA)
         drawn: list[Any] = []
-        self.chance.begin(drawn, None, statement.evaluates_definitions)
+        self.volatile.begin(drawn, None, statement.evaluates_definitions)
         self.abort_reason = _UNRECORDED  # Even a stack overflow must not come between a write and its record.
         try:
             rows, columns, count, outcome = self._perform(statement, parameters)
@@ -167,7 +167,7 @@ class Writer(Connection):
     def _record(self, sql: str, parameters: Any, outcome: Outcome, drawn: list[Any]) -> None:
         if self.recording is not None:
             self.recording.add(sql, parameters, outcome, drawn)
-        self.chance.begin()  # An unfinished SELECT may go on drawing.
+        self.volatile.begin()  # An unfinished SELECT may go on drawing.
         self.abort_reason = ""
 
     def replay(self, sql: str, logged: Logged) -> str:
@@ -190,7 +190,7 @@ class Writer(Connection):
             return ""
         statement = examine(sql)
         self.may_have_new_schema |= statement.changes_schema
-        self.chance.begin(None, iter(logged.drawn), statement.evaluates_definitions)
+        self.volatile.begin(None, iter(logged.drawn), statement.evaluates_definitions)
         self._rules.error = None
         try:
             rows, _, _, outcome = self._perform(statement, logged.parameters)

@@ -17,9 +17,9 @@ from oarlock.sim.simulation import Report, Simulation
 from oarlock.sim.workloads.statements.audit import UNDONE, Row, problem_of_answers, problem_of_ledger
 from oarlock.sim.workloads.statements.ledgers import REFUSAL
 from oarlock.sim.workloads.statements.workload import StatementsWorkload
-from oarlock.sqlite.chance import Chance
 from oarlock.sqlite.drafts import Draft
 from oarlock.sqlite.keeper import SqliteKeeper
+from oarlock.sqlite.volatile import VolatileFunctions
 from oarlock.sqlite.working_copy import WorkingCopy
 from tests.raft.mutation import Mutation, broken
 from tests.revealing_seeds import FindSeed
@@ -93,7 +93,7 @@ PLANTED = [
         "another outcome",
     ),
     (
-        Mutation("each_member_draws", "rule 2", Chance._draw, "self._logged is not None", "False"),
+        Mutation("each_member_draws", "rule 2", VolatileFunctions._draw, "self._logged is not None", "False"),
         "different states",
     ),
     (

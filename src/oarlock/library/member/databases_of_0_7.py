@@ -7,8 +7,8 @@ import logging
 from contextlib import suppress
 
 from oarlock.errors import Stopped, StorageError
-from oarlock.library.consistency.chance_in_commands import warn_of_chance
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.randomness_in_commands import warn_of_randomness
 from oarlock.library.member import snapshot_timing
 from oarlock.machine import MachineAdapter
 from oarlock.machine.levels import Since
@@ -42,7 +42,7 @@ async def until_converted(  # compat-level: 4
         if warning := conversion_warning(adapter):
             _log.warning("%s", warning)
             machine.note_level()
-            warn_of_chance(adapter)
+            warn_of_randomness(adapter)
         while conversion_warning(adapter) or needs_snapshot():
             await asyncio.sleep(snapshot_timing.PAUSE_SECONDS)
             if has_disk and not conversion_warning(adapter) and snapshots.may_snapshot():

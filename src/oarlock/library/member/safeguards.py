@@ -11,9 +11,9 @@ from pathlib import Path
 
 from oarlock.errors import IncompatibleCode, OarlockError, Stopped, StorageError
 from oarlock.host.timeouts import wait_for
-from oarlock.library.consistency.chance_in_commands import warn_of_chance
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.deployment_watch import DeploymentWatch
+from oarlock.library.consistency.randomness_in_commands import warn_of_randomness
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.in_thread import in_thread
@@ -117,7 +117,7 @@ class Safeguards:
         if why := self._machine.adapter.backend.no_snapshots:
             _log.warning("%s has no snapshots, because %s", self._machine.adapter.commands.label, why)
         if not is_database:
-            warn_of_chance(machine.adapter)
+            warn_of_randomness(machine.adapter)
         tasks.spawn(self._take_peer_states)
         with suppress(Stopped):  # The runtime's `failed` or `removed` tells the application why.
             await self._replay(stand_by)

@@ -2,5 +2,5 @@
 
 `replay` has the public function, and `past` computes a state from the snapshots, the log and the archive.
 `points` finds the index that a user means, with `typed_times` and `dates`. `repeated_calls` runs the calls of
-a database again, and `chance_watch` notices whether code draws on chance meanwhile.
+a database again, and `randomness_watch` notices whether code uses randomness meanwhile.
 """

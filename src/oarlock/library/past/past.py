@@ -21,9 +21,9 @@ from msgspec.structs import replace
 from oarlock.caching import cached_property
 from oarlock.errors import DataDirError, IncompatibleCode, StorageError, UsageError
 from oarlock.library.backups import ReadOnlyFiles
-from oarlock.library.consistency.chance_in_commands import chance_warnings
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import RecordedChecksums, read_all_checksums
+from oarlock.library.consistency.randomness_in_commands import randomness_warnings
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck, engine_in
 from oarlock.library.past.dates import Dates
 from oarlock.library.versions.code_identity import Code
@@ -333,7 +333,7 @@ class Rerun:
             if self._has_other_settings(earlier):
                 raise IncompatibleCode(f"the member ran with other settings, and {unproven}")
         with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
-            for each in chance_warnings(self._checked.adapter):
+            for each in randomness_warnings(self._checked.adapter):
                 _log.warning(
                     "the state at index %d may differ from the member's%s: %s", index, self._instead(), each
                 )

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, cast
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.library.past.chance_watch import watch_for_chance
+from oarlock.library.past.randomness_watch import watch_for_randomness
 from oarlock.machine import MachineAdapter
 from oarlock.machine.execution.on_leader.entries import Executed, Fault, decode_executed, decode_fragment
 from oarlock.machine.execution.on_leader.executor import as_logged
@@ -61,7 +61,7 @@ class CallRepeater:
     """Runs calls on a state machine, which has to be in the state just before their entries.
 
     Attributes:
-        unrepeatable: The commands that had another outcome, for which chance or the clock may account.
+        unrepeatable: The commands that had another outcome, for which randomness or the clock may account.
         partly_compared: The commands that had other statements, whose rows were not always compared.
     """
 
@@ -109,7 +109,7 @@ class CallRepeater:
 
     def is_repeatable(self, own: Run) -> bool:
         """Run a call once more, and return whether it seems to depend only on the state and its arguments."""
-        again, has_drawn = watch_for_chance(lambda: self.run(own.entry))
+        again, has_drawn = watch_for_randomness(lambda: self.run(own.entry))
         if has_drawn or not (self._is_same_result(own, again, True) and own.has_statements_of(again)):
             self.unrepeatable.add(self.name_of(own))
             return False

@@ -397,7 +397,7 @@ def _is_open(cls: Any) -> bool:
 
 
 def _varies(factory: Any) -> bool:
-    """Whether a default factory depends on the time or on chance. Calling it could have side effects."""
+    """Whether a default factory depends on the time or on randomness. Calling it could have side effects."""
     factory = getattr(factory, "func", factory)
     if isinstance(factory, type):
         fields = getattr(factory, "__dataclass_fields__", None) or getattr(factory, "__pydantic_fields__", {})

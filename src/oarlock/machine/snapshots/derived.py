@@ -28,7 +28,6 @@ from oarlock.machine.parts import (
     replaced_attributes,
 )
 from oarlock.machine.snapshots.advice import annotate, declare_cache
-from oarlock.machine.snapshots.chance import drawn_attributes
 from oarlock.machine.snapshots.contents import (
     Program,
     all_attributes,
@@ -38,6 +37,7 @@ from oarlock.machine.snapshots.contents import (
 )
 from oarlock.machine.snapshots.copies import copy_of, count_arguments
 from oarlock.machine.snapshots.initial import InitialState
+from oarlock.machine.snapshots.randomness import drawn_attributes
 from oarlock.machine.snapshots.settings import COMMANDS, Changes, checksum_of, mutable_ids
 from oarlock.machine.values.annotations import TYPE_CHECKING_ADVICE, attribute_hints
 from oarlock.machine.values.generics import hints_of

@@ -25,11 +25,11 @@ class Row(NamedTuple):
     payment: int
     fee: int
     total: int
-    timestamp: str
+    stamp: str
 
     @property
     def receipt(self) -> Receipt:
-        return self.position, self.total, self.timestamp
+        return self.position, self.total, self.stamp
 
 
 def problem_of_ledger(rows: Sequence[Row]) -> str | None:

@@ -40,7 +40,7 @@ from oarlock.sim.workloads.library_member import running_host
 from oarlock.sim.workloads.statements.audit import UNDONE, Row, number_of, payments_in
 from oarlock.sim.workloads.statements.ledgers import LEDGERS, PLAIN_SCHEMA, Ledger, dice, units_per_euro
 from oarlock.sim.workloads.statements.turns import VirtualSequencer, VirtualThread
-from oarlock.sqlite import chance, recording
+from oarlock.sqlite import recording, volatile
 from oarlock.sqlite.backend import SqliteBackend
 from oarlock.sqlite.working_copy import DATABASE
 
@@ -127,8 +127,8 @@ class LedgerMembers(BuildMembers):
         self.statement_counts["runs with builds" if self.has_builds else "runs without builds"] += 1
         dice.seed(random.getrandbits(64))
         changes: list[tuple[object, str, object]] = [
-            (chance, "os", SimpleNamespace(urandom=random.randbytes)),
-            (chance, "time", SimpleNamespace(time=lambda: world.now)),
+            (volatile, "os", SimpleNamespace(urandom=random.randbytes)),
+            (volatile, "time", SimpleNamespace(time=lambda: world.now)),
             (recording, "FRAGMENT_BYTES", _FRAGMENT_BYTES),
             (sequencer, "_FRAGMENTS_BYTES_MAX", random.choice((1, 1, 3)) * _FRAGMENT_BYTES),
             (runtime, "Sequencer", self._make_sequencer),

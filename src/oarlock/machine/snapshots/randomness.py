@@ -1,4 +1,4 @@
-"""Finds the attributes for which `__init__` visibly draws on chance or on the clock.
+"""Finds the attributes for which `__init__` visibly uses randomness or the clock.
 
 Such a value, like a salt or a start time, would differ after each restart. So it is state, although no
 command changes it. In doubt, a value counts as drawn.
@@ -28,7 +28,7 @@ _STEADY = frozenset(
 
 
 def is_source_name(path: str) -> bool:
-    """Whether a full name, such as `uuid.uuid4`, surely belongs to a source of chance or of the time."""
+    """Whether a full name, such as `uuid.uuid4`, surely belongs to a source of randomness or of the time."""
     owner, _, name = path.rpartition(".")
     if owner in _MODULES:
         return name.islower() and name not in _STEADY  # `random.Random(seed)` is deterministic.
@@ -36,7 +36,7 @@ def is_source_name(path: str) -> bool:
 
 
 def drawn_attributes(cls: type) -> set[str]:
-    """Return the names that depend on chance or the clock, among them those of a class's attributes."""
+    """Return the names that depend on randomness or the clock, among them those of a class's attributes."""
     constructors = [vars(base)[name] for base in cls.__mro__ for name in CONSTRUCTORS if name in vars(base)]
     factories = dict(default_factories(cls))
     functions = Reach(Program([cls]), [cls, *constructors, *factories.values()]).functions

@@ -1,7 +1,7 @@
-"""Finds the commands that visibly read the clock or draw on chance.
+"""Finds the commands that visibly read the clock or use randomness.
 
 Members notice that only when their results differ, which a single member never does. Unlike
-`oarlock.machine.snapshots.chance`, this search stays quiet in doubt, because its findings are warnings.
+`oarlock.machine.snapshots.randomness`, this search stays quiet in doubt, because its findings are warnings.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from typing import Any
 
 from oarlock.machine import MachineAdapter
 from oarlock.machine.encoding.records import Record, Style, style_of
-from oarlock.machine.snapshots.chance import is_source_name
 from oarlock.machine.snapshots.contents import Program, globals_of, package_of
+from oarlock.machine.snapshots.randomness import is_source_name
 from oarlock.machine.snapshots.reach import Reach, default_factories
 from oarlock.machine.snapshots.uses import called_as, classes_called_in, codes_in, names_in, paths_in
 
 _log = logging.getLogger("oarlock.library")
 
 
-def chance_warnings(adapter: MachineAdapter) -> list[str]:
+def randomness_warnings(adapter: MachineAdapter) -> list[str]:
     """Return a warning for each place where a command, or a function that it calls, uses such a source."""
     commands = adapter.commands.by_name
     classes = [type(each) for each in (adapter.backend.machine, *adapter.parts)]
@@ -102,8 +102,8 @@ def _path_of(value: Any) -> str:
     return f"{place}.{value.__name__}"
 
 
-def warn_of_chance(adapter: MachineAdapter) -> None:
-    """Log the `chance_warnings` of a class."""
+def warn_of_randomness(adapter: MachineAdapter) -> None:
+    """Log the `randomness_warnings` of a class."""
     with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
-        for warning in chance_warnings(adapter):
+        for warning in randomness_warnings(adapter):
             _log.warning("%s", warning)

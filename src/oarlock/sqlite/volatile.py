@@ -1,4 +1,4 @@
-"""`Chance`: SQL's functions for the clock and for random values, which every member has to see alike.
+"""`VolatileFunctions`: SQL's functions for the clock and for random values, which every member has to see alike.
 
 On the leader, a statement *draws* values: the time once, a seed once, and the result of each call that
 depends on the host. They are logged with the statement, and every member gets them in the same order.
@@ -51,7 +51,7 @@ _RESULTS_MAX, _KEY_BYTES_MAX = 4096, 128
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Chance:
+class VolatileFunctions:
     """The values of the running statement on one connection.
 
     Attributes:

@@ -14,7 +14,7 @@ import pydantic
 
 import oarlock
 from oarlock.batteries import Dict, Parts
-from oarlock.library.consistency.chance_in_commands import chance_warnings
+from oarlock.library.consistency.randomness_in_commands import randomness_warnings
 from oarlock.machine import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation
 
@@ -109,7 +109,7 @@ class Shop(Parts):
 
 
 def test_each_way_to_a_source_is_found() -> None:
-    found = [each.split(" at ")[0].split()[2::2] for each in chance_warnings(MachineAdapter(Careless()))]
+    found = [each.split(" at ")[0].split()[2::2] for each in randomness_warnings(MachineAdapter(Careless()))]
     assert dict(found) == {
         "direct": "datetime.datetime.now()",
         "by_function": "uuid.uuid4()",
@@ -123,7 +123,7 @@ def test_each_way_to_a_source_is_found() -> None:
 
 
 def test_what_only_looks_like_a_source_or_runs_in_no_command_is_not_reported() -> None:
-    assert chance_warnings(MachineAdapter(Careful())) == []
+    assert randomness_warnings(MachineAdapter(Careful())) == []
 
 
 async def test_a_single_member_warns_at_its_start(caplog) -> None:

@@ -1,4 +1,4 @@
-"""Watches whether running code reads the clock or draws on chance, in Python or in SQL.
+"""Watches whether running code reads the clock or uses randomness, in Python or in SQL.
 
 Two runs cannot show that, because they agree on today's date, and often on the toss of a coin.
 """
@@ -17,12 +17,12 @@ T = TypeVar("T")
 
 _BYSTANDERS = ("logging.", "oarlock.", "sqlalchemy.engine.", "sqlalchemy.pool.", "sqlalchemy.sql.compiler.")
 """These modules read the clock for their own records."""
-_SQL_FUNCTIONS = "oarlock.sqlite.chance."
+_SQL_FUNCTIONS = "oarlock.sqlite.volatile."
 _OF_DATES = frozenset({"now", "today", "utcnow"})
 _OF_HOSTS = frozenset({"gethostname", "getpid", "getrandom", "uname", "urandom"})
 
 
-def watch_for_chance(function: Callable[[], T]) -> tuple[T, bool]:
+def watch_for_randomness(function: Callable[[], T]) -> tuple[T, bool]:
     """Return the result of a function, and whether it has used such a source."""
     has_drawn = False
 
