@@ -69,7 +69,7 @@ PURE_FILES = (
     "node/bootstrap.py",
     "node/discovery.py",
     "node/high_water_marks.py",
-    "node/refounding.py",
+    "node/backup_bootstrap.py",
     "node/rules.py",
     "lab/network.py",
     "lab/play.py",

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock.node import lobby
-from oarlock.node.discovery import Survey, decide, decide_as_initial, founding_has_failed
+from oarlock.node.discovery import Survey, bootstrap_has_failed, decide, decide_as_initial
 from oarlock.node.survey import is_valid
 from oarlock.raft import Member
 from oarlock.transport import joining
@@ -44,7 +44,7 @@ def test_a_member_of_an_earlier_release_counts_as_having_data():
 
 def test_an_initial_member_bootstraps_with_its_fellows_only_until_they_have_committed():
     initial, blank, used = (A.member, B.member), History(7), History(7, landmarks=(Landmark(2, 2),))
-    assert decide_as_initial(7, initial, survey_of(A, replace(B, history=blank))).founders == initial
+    assert decide_as_initial(7, initial, survey_of(A, replace(B, history=blank))).initial_voters == initial
     assert decide_as_initial(7, initial, survey_of(A, replace(B, history=used))).join
     assert decide_as_initial(7, initial, survey_of(A, replace(C, history=blank))).join
 
@@ -69,7 +69,7 @@ async def test_a_silent_address_counts_for_a_while_after_dns_has_dropped_it(monk
     member = lobby.Lobby(node_in(None, bootstrap_expect=1)._settings, ENVIRONMENT, 1)
     assert {(await member.look()).waits_for for _ in range(4)} == {"other (no answer)"}
     monkeypatch.setattr(lobby, "REMEMBER_SECONDS", -1.0)
-    assert [await member.look() for _ in range(3)][-1].founders
+    assert [await member.look() for _ in range(3)][-1].initial_voters
 
 
 async def test_a_host_that_drops_packets_does_not_hide_the_next_one(monkeypatch):
@@ -86,14 +86,14 @@ async def test_a_host_that_drops_packets_does_not_hide_the_next_one(monkeypatch)
 def test_only_the_first_member_founds_and_only_if_no_address_is_silent():
     agreed = decide(A, survey_of(A, B)).agreed
     survey = survey_of(replace(A, agreed=agreed), replace(B, agreed=agreed))
-    assert decide(A, survey).founders == (A.member, B.member)
-    assert not decide(B, survey).founders
-    assert not decide(A, survey._replace(silent={"c": ""})).founders
+    assert decide(A, survey).initial_voters == (A.member, B.member)
+    assert not decide(B, survey).initial_voters
+    assert not decide(A, survey._replace(silent={"c": ""})).initial_voters
 
 
 def test_an_agreement_on_other_members_does_not_count():
     own, other = decide(A, survey_of(A, B)).agreed, decide(B, survey_of(B, C)).agreed
-    assert not decide(A, survey_of(replace(A, agreed=own), replace(B, agreed=other))).founders
+    assert not decide(A, survey_of(replace(A, agreed=own), replace(B, agreed=other))).initial_voters
 
 
 def test_a_member_joins_the_only_cluster_that_has_a_leader():
@@ -111,10 +111,10 @@ JOINED = replace(B, history=History(1), last_index=0)
 
 
 def test_a_founding_fails_without_its_founder_or_a_majority_of_its_voters():
-    assert founding_has_failed(A, (1, 8, 9), survey_of(FOUNDER, B))
-    assert not founding_has_failed(A, (1, 2, 9), survey_of(FOUNDER, B))
-    assert founding_has_failed(B, (), survey_of(JOINED, C))
-    assert not founding_has_failed(B, (), survey_of(JOINED, FOUNDER))
+    assert bootstrap_has_failed(A, (1, 8, 9), survey_of(FOUNDER, B))
+    assert not bootstrap_has_failed(A, (1, 2, 9), survey_of(FOUNDER, B))
+    assert bootstrap_has_failed(B, (), survey_of(JOINED, C))
+    assert not bootstrap_has_failed(B, (), survey_of(JOINED, FOUNDER))
 
 
 @pytest.mark.parametrize(
@@ -130,4 +130,4 @@ def test_a_founding_fails_without_its_founder_or_a_majority_of_its_voters():
     ],
 )
 def test_a_founder_keeps_its_id_while_anybody_may_have_entries(survey):
-    assert not founding_has_failed(A, (1, 8, 9), survey)
+    assert not bootstrap_has_failed(A, (1, 8, 9), survey)

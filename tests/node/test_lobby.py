@@ -34,7 +34,7 @@ class Search:
         self.lobby = Lobby(node._settings, replace(ENVIRONMENT, ask=self._ask, look_up=self._look_up), 1)
 
     async def founds(self):
-        return any([(await self.lobby.look()).founders for _ in range(3)])
+        return any([(await self.lobby.look()).initial_voters for _ in range(3)])
 
     async def _look_up(self, name, port):
         if name not in self.records:
@@ -89,7 +89,7 @@ async def test_an_initial_member_founds_only_its_initial_cluster():
     search = Search(bootstrap=Bootstrap(7, 1, Configuration((1, 2), members=members)))
     assert not await search.founds()
     search.answer = EMPTY
-    assert (await search.lobby.look()).founders == members
+    assert (await search.lobby.look()).initial_voters == members
 
 
 def test_a_member_says_whether_it_may_vote_and_has_a_disk(tmp_path):

@@ -138,7 +138,7 @@ def test_no_operation_needs_an_operator(kind):
 @pytest.mark.parametrize(
     ("kind", "owner", "name", "value"),
     [
-        ("crash_founding", discovery, "founding_has_failed", lambda *_: False),
+        ("crash_founding", discovery, "bootstrap_has_failed", lambda *_: False),
         ("blue_green", parting, "PASSING_SECONDS", 0.0),
         ("lose_two", healing, "EXIT_SECONDS", 30.0),
     ],

@@ -101,7 +101,7 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
 
     @property
     def may_found(self) -> bool:
-        """Whether this member can found or restore a cluster, instead of only joining one."""
+        """Whether this member can bootstrap or restore a cluster, instead of only joining one."""
         return bool(self.members or self.bootstrap_expect)
 
     @property

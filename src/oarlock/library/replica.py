@@ -105,7 +105,7 @@ class Replica(ClusterHandle[M]):
             as ``a=http://host:port,b=…``.
         join: The peer URLs of one or several members of a cluster, to join it. With `add_self`, an initial
             member may have it too, and then bootstraps only if all of them answer that they have no data.
-        bootstrap_expect: How many members found the cluster, if none at the addresses in `join` has data.
+        bootstrap_expect: How many members bootstrap the cluster, if none at the addresses in `join` has data.
             `join` then has to cover all members, for example as a DNS name with many addresses. It implies
             `add_self`, and lets a learner take the place of a voter that is down: five seconds after its
             process has crashed, or thirty after its host has fallen silent.
@@ -263,7 +263,7 @@ class Replica(ClusterHandle[M]):
             tie_breaker=tie_breaker,
             policy=snapshots,
             limits=msgspec.structs.replace(limits, request_timeout=request_timeout),
-            skip_founding_check=unsafe_skip_bootstrap_check or unsafe_skip_founding_check,
+            skip_bootstrap_check=unsafe_skip_bootstrap_check or unsafe_skip_founding_check,
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,
             build=_checked_build(build),
@@ -298,13 +298,13 @@ class Replica(ClusterHandle[M]):
 
         A joining member first requests its ID from the cluster, and retries for up to 30 seconds. A member
         that has lost its data waits until a majority of the others is running, and one with
-        `bootstrap_expect` until it has joined or founded a cluster. `close` aborts the wait.
+        `bootstrap_expect` until it has joined or bootstrapped a cluster. `close` aborts the wait.
 
         Raises:
             UsageError: The member cannot listen on its address, a certificate cannot be used, the cluster to
                 join refuses this member, or this object was started before.
             DataDirError: The data directory is in use, not writable, or belongs to another member or cluster.
-                Or this member would found an empty cluster, although there are `backups`.
+                Or this member would bootstrap an empty cluster, although there are `backups`.
             IncompatibleCode: The state machine cannot read the snapshot, lacks a logged command, or does not
                 reproduce its result. The error message explains how to recover.
             StorageError: The stored data is damaged.

@@ -1,4 +1,4 @@
-"""The `Lobby` of a member with scheduled backups, which must not found an empty cluster beside them."""
+"""The `Lobby` of a member with scheduled backups, which must not bootstrap an empty cluster beside them."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 from msgspec.structs import replace
 
 from oarlock.errors import DataDirError
-from oarlock.node import refounding, rules
+from oarlock.node import backup_bootstrap, rules
+from oarlock.node.backup_bootstrap import Offer
 from oarlock.node.discovery import Decision, Survey
 from oarlock.node.lobby import Lobby
 from oarlock.node.ports import BackupSource, Environment, NodeSettings
-from oarlock.node.refounding import Offer
 from oarlock.raft import Member, NodeId
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected
 
@@ -23,7 +23,7 @@ LINGER_SECONDS = 3.0
 
 
 class BackupLobby(Lobby):
-    """Acts on `oarlock.node.refounding`. Its `look` may restore a backup, or raise `StorageError`."""
+    """Acts on `oarlock.node.backup_bootstrap`. Its `look` may restore a backup, or raise `StorageError`."""
 
     def __init__(
         self, settings: NodeSettings, environment: Environment, member_id: NodeId, source: BackupSource
@@ -55,16 +55,16 @@ class BackupLobby(Lobby):
         fellows = [url for each in self._initial for url in each.peer_urls if url not in settings.peer_urls]
         survey = await self._survey((*settings.join, *fellows))
         if not self._initial:
-            decision = refounding.decide(self._own, survey, offer)
+            decision = backup_bootstrap.decide(self._own, survey, offer)
         elif survey.older or any(each.has_leader for each in survey.found.values()) or self._is_claimed():
             return await self._as_usual()  # That cluster gives this member a new ID.
         else:
             decision = self._decide_as_initial(self._initial, survey, offer)
-        if offer.refusal and (decision.founders or decision.is_unanimous):
+        if offer.refusal and (decision.initial_voters or decision.is_unanimous):
             await asyncio.sleep(LINGER_SECONDS if survey.found else 0)
-            raise DataDirError(f"{settings.data_dir} has no data, and founds no cluster: {offer.refusal}")
+            raise DataDirError(f"{settings.data_dir} has no data, and bootstraps no cluster: {offer.refusal}")
         self._own = replace(self._own, agreed=decision.agreed)
-        if decision.founders:
+        if decision.initial_voters:
             self.has_restored = await self._source.restore(offer)
             return decision if self.has_restored else Decision(waits_for=f"a restore of {offer.path}")
         if decision.waits_for and offer.name:
@@ -72,18 +72,23 @@ class BackupLobby(Lobby):
         return decision
 
     async def _as_usual(self) -> Decision:
-        return await super().look() if self._settings.join else Decision(founders=self._initial)
+        return await super().look() if self._settings.join else Decision(initial_voters=self._initial)
 
     def _is_claimed(self) -> bool:
         return self._clock() < self._led_at + rules.CLAIM_SECONDS
 
     def _decide_as_initial(self, initial: tuple[Member, ...], survey: Survey, offer: Offer) -> Decision:
-        decision = refounding.decide_as_initial(initial, survey, offer)
+        decision = backup_bootstrap.decide_as_initial(initial, survey, offer)
         # The cluster may have outgrown its initial members, and the others are only known once they call.
-        if decision.founders and self._clock() < max(self._began, self._called_at) + rules.CLAIM_SECONDS:
+        if (
+            decision.initial_voters
+            and self._clock() < max(self._began, self._called_at) + rules.CLAIM_SECONDS
+        ):
             is_called = self._called_at > -math.inf
             what = (
-                f"the member that dials it {refounding.WITH_DATA}" if is_called else "a call of its cluster"
+                f"the member that dials it {backup_bootstrap.WITH_DATA}"
+                if is_called
+                else "a call of its cluster"
             )
-            return decision._replace(founders=(), waits_for=what)
+            return decision._replace(initial_voters=(), waits_for=what)
         return decision

@@ -2,13 +2,13 @@
 
 Such an *empty member* has a random ID, which ends with its process. In each round, it asks every address, and
 publishes a digest of the list of empty members that it has found. If a member has data, it joins. Otherwise,
-once all publish the same list, the first of them founds the cluster. It makes the first few the voters, and
+once all publish the same list, the first of them bootstraps the cluster. It makes the first few the voters, and
 they get their seats by joining, like all others. If too many of them crash before that, all begin again.
 
-Two empty members that see each other cannot both found a cluster: each needs the other to publish a list in
+Two empty members that see each other cannot both bootstrap a cluster: each needs the other to publish a list in
 which it comes first, and neither publishes another list between collecting those replies and acting on them.
 
-These functions are pure. `oarlock.node.lobby` acts on them, and `tests/model/founding.py` explores them.
+These functions are pure. `oarlock.node.lobby` acts on them, and `tests/model/discovery.py` explores them.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ class Decision(NamedTuple):
 
     join: tuple[str, ...] = ()
     """The members to ask for an ID."""
-    founders: tuple[Member, ...] = ()
-    """The voters of the cluster that this member founds now."""
+    initial_voters: tuple[Member, ...] = ()
+    """The voters of the cluster that this member bootstraps now."""
     waits_for: str = ""
     agreed: int = 0
     """The digest to publish during the next round."""
     is_unanimous: bool = False
-    """Whether this member only waits for the founder."""
+    """Whether this member only waits for the one that bootstraps the cluster."""
 
 
 def decide(own: Presence, survey: Survey, backup: int = 0) -> Decision:
@@ -73,8 +73,10 @@ def decide(own: Presence, survey: Survey, backup: int = 0) -> Decision:
         what = "members and the same backup" if backup else "members"
         return Decision(waits_for=f"{listed(differing)} to find the same {what}", agreed=digest)
     if voters[0].id != own.member.id:
-        return Decision(waits_for=f"{voters[0].label} to found the cluster", agreed=digest, is_unanimous=True)
-    return Decision(founders=tuple(voters[: own.expected]))
+        return Decision(
+            waits_for=f"{voters[0].label} to bootstrap the cluster", agreed=digest, is_unanimous=True
+        )
+    return Decision(initial_voters=tuple(voters[: own.expected]))
 
 
 def decide_as_initial(cluster_id: int, initial: tuple[Member, ...], survey: Survey) -> Decision:
@@ -86,17 +88,17 @@ def decide_as_initial(cluster_id: int, initial: tuple[Member, ...], survey: Surv
         return is_blank and any(each.id == presence.member.id for each in initial)
 
     found = {url: each for url, each in survey.found.items() if not is_fellow(each)}
-    return _join_or_wait(survey._replace(found=found)) or Decision(founders=initial)
+    return _join_or_wait(survey._replace(found=found)) or Decision(initial_voters=initial)
 
 
 def is_blank(presence: Presence) -> bool:
-    """Return whether a process has no data, or only that of a founding from before the first election."""
+    """Return whether a process has no data, or only that of a bootstrap from before the first election."""
     if presence.history is None:
         return True
     return not presence.history.id and presence.last_index in (0, BOOTSTRAP_INDEX)
 
 
-def founding_has_failed(own: Presence, voters: Sequence[NodeId], survey: Survey) -> bool:
+def bootstrap_has_failed(own: Presence, voters: Sequence[NodeId], survey: Survey) -> bool:
     """Return whether a blank member has to give up its ID, because its cluster can never elect a leader.
 
     Such a member has acknowledged no entry, so a wrong verdict loses nothing.

@@ -192,7 +192,7 @@ class MemberInstance:
             backlog_seconds=settings.backlog_seconds,
         )
         runtime.cluster_id, runtime.parent_history_id = cluster_id, history.parent[1]
-        runtime.was_founded = bool(history.id) or history.origin in (Origin.RESTORE, Origin.RECOVERY)
+        runtime.was_bootstrapped = bool(history.id) or history.origin in (Origin.RESTORE, Origin.RECOVERY)
         runtime.is_contested = lambda: bool(self.history.conflicts())
         runtime.landmarks = lambda: tuple(map(astuple, self.history.current().landmarks))
         self.vetting.has_writes = lambda: runtime.has_requests or not is_new

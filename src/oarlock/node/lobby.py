@@ -22,7 +22,7 @@ from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Presence
 
 REMEMBER_SECONDS = 30.0
 """How long a silent address still counts after DNS has last listed it. Caches of different ages can omit a
-member that has just founded the cluster."""
+member that has just bootstrapped the cluster."""
 _EMPTY = HelloRejected("it is in no cluster yet", RejectionCode.BUSY)
 
 

@@ -78,13 +78,13 @@ _LOOK_SECONDS, _LOOK_SECONDS_MAX = 0.1, 1.0
 _JOIN_SECONDS = 10.0
 """How long a member asks those that it has found, before it searches again."""
 _NO_CLUSTER = (
-    "This member has found no cluster to join. A new one is founded only when every address in `join` has "
+    "This member has found no cluster to join. A new one is bootstrapped only when every address in `join` has "
     "answered, because a silent one may have the data: start those members, or remove their addresses. A DNS "
     "name has to list all members, including those that are not ready. If it has another address for this "
     "member, give that one as peer_url"
 )
 _NO_RESTORE = (
-    "This member founds a cluster only if it can read the location of its backups. If there are any, all "
+    "This member bootstraps a cluster only if it can read the location of its backups. If there are any, all "
     "initial members have to answer, because a silent one may have newer data. To go on without one, use "
     "`oarlock replica restore`"
 )
@@ -101,10 +101,10 @@ _RECOVERABLE = (*LOST_DATA, ReopenRequired, HaltRequired)
 """Errors that leave the disk in a known state, so that the process can continue."""
 
 
-def _founded_by(founders: tuple[Member, ...]) -> Bootstrap:
-    """Return the cluster that the first of these members founds. It has the founder's random ID."""
-    configuration = Configuration(voters=tuple(each.id for each in founders), members=founders)
-    return Bootstrap(founders[0].id, founders[0].id, configuration, is_agreed=True)
+def _bootstrap_of(initial_voters: tuple[Member, ...]) -> Bootstrap:
+    """Return the cluster that the first of these members bootstraps. It has that member's random ID."""
+    configuration = Configuration(voters=tuple(each.id for each in initial_voters), members=initial_voters)
+    return Bootstrap(initial_voters[0].id, initial_voters[0].id, configuration, is_agreed=True)
 
 
 async def _first_of(*works: Coroutine[None, None, None]) -> None:
@@ -594,7 +594,7 @@ class Node:
         runtime.reporter.describe = self._describe
         runtime.failed.add_done_callback(self._remember_failure)
         if settings.bootstrap_expect and instance.locator is not None:
-            await self._finish_founding(instance, instance.locator)
+            await self._finish_bootstrap(instance, instance.locator)
         elif join_response is None and not runtime.configuration.voters:
             # It crashed after joining but before writing a log, so it does not know its peers.
             await self._find_others(instance)
@@ -605,7 +605,7 @@ class Node:
         return runtime
 
     def _cluster_token(self, source: JoinResponse | Identity | None) -> str:
-        """Return the token that the cluster was founded with; that of the settings if it is not recorded."""
+        """Return the token that the cluster was bootstrapped with; that of the settings if it is not recorded."""
         given = self._settings.token
         token = given if source is None else source.token or given
         if token != given and self._settings.names_token:
@@ -619,7 +619,7 @@ class Node:
         return Lobby(*arguments) if backups is None else BackupLobby(*arguments, backups)
 
     async def _discover(self) -> JoinResponse | Bootstrap | None:
-        """Join the cluster at the addresses in `join`, or return the one to found; None after a restore."""
+        """Join the cluster at the addresses in `join`, or return the one to bootstrap; None after a restore."""
         lobby, report, joining = self._lobby(), WaitingLog(), WaitingLog()
         found: JoinResponse | Bootstrap | None = None
         previous, pause = None, _LOOK_SECONDS
@@ -630,8 +630,8 @@ class Node:
             while found is None:
                 began = clock()
                 decision = await lobby.look()
-                if decision.founders:
-                    found = self._settings.bootstrap or _founded_by(decision.founders)
+                if decision.initial_voters:
+                    found = self._settings.bootstrap or _bootstrap_of(decision.initial_voters)
                 elif decision.join:
                     try:
                         async with asyncio.timeout(_JOIN_SECONDS):
@@ -656,7 +656,7 @@ class Node:
     def _with_address(self, text: str) -> str:
         return f"{text}; this member is at {self._settings.peer_urls[0]}"
 
-    async def _finish_founding(self, instance: MemberInstance, locator: Locator) -> None:
+    async def _finish_bootstrap(self, instance: MemberInstance, locator: Locator) -> None:
         """Wait for the first election of a new cluster. Raises `ReopenRequired` if there can be none."""
         runtime, raft, report = instance.runtime, instance.runtime.raft, WaitingLog()
 
@@ -672,7 +672,7 @@ class Node:
             while True:
                 await asyncio.sleep(_LOOK_SECONDS_MAX)
                 found = await locator.survey_all()
-                if discovery.founding_has_failed(locator.own, runtime.configuration.voters, found):
+                if discovery.bootstrap_has_failed(locator.own, runtime.configuration.voters, found):
                     return
                 absent = "".join(f", and for {url} ({why})" for url, why in sorted(found.silent.items()))
                 self._waiting = self._with_address(f"waiting for the first election{absent}")
@@ -687,13 +687,13 @@ class Node:
         if runtime.failed.done():
             raise runtime.failed.result()
         if not is_over():
-            await self._abandon_founding(instance)
+            await self._abandon_bootstrap(instance)
         report.ends("the cluster has formed")
         self._enter(State.STARTING)
         asyncio.get_running_loop().call_soon(resume)  # As in any start, the application is served first.
 
-    async def _abandon_founding(self, instance: MemberInstance) -> None:
-        reason = "the founding of this member's cluster was interrupted, and begins again"
+    async def _abandon_bootstrap(self, instance: MemberInstance) -> None:
+        reason = "the bootstrap of this member's cluster was interrupted, and begins again"
         instance.transport.unregister(GROUP)  # It must not acknowledge an entry after the verdict.
         await instance.parts.aclose()
         if (path := self._settings.data_dir) is not None:

@@ -16,7 +16,7 @@ import msgspec
 from oarlock.errors import StorageError
 from oarlock.host.lookups import AddressInfo, look_up
 from oarlock.machine import Machine
-from oarlock.node.refounding import Offer
+from oarlock.node.backup_bootstrap import Offer
 from oarlock.node.self_adding import VOTERS_DEFAULT, Callers
 from oarlock.raft import Config, Configuration, Member, NodeId
 from oarlock.runtime.abilities import Abilities
@@ -80,7 +80,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     max_voters: int = VOTERS_DEFAULT
     """The number of voters at which a member that has added itself stays a learner."""
     bootstrap_expect: int = 0
-    """How many members at the addresses in `join` found a cluster, or 0: see `oarlock.node.discovery`."""
+    """How many members at the addresses in `join` bootstrap a cluster, or 0: see `oarlock.node.discovery`."""
     callers: Callers = Callers.ANYONE
     """Who can use the peer port. That decides whether others may add themselves through this member."""
 
@@ -149,7 +149,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     surveys: bool = False
     """Whether members ask and tell who runs at an address: see `oarlock.node.survey`."""
     backups: BackupSource | None = None
-    """Consulted before a cluster is founded: see `oarlock.node.refounding`."""
+    """Consulted before a cluster is bootstrapped: see `oarlock.node.backup_bootstrap`."""
     segment_bytes: int | None = None
     log_options: Callable[[], dict[str, Any]] = dict
     """Returns extra keyword arguments for `DiskStorage`."""

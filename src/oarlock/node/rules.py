@@ -397,7 +397,7 @@ class Facts(NamedTuple):
     """How many initial members its settings list; 0 if it is not one of them."""
     add_self: bool = False
     may_found: bool = False
-    """Whether it has `join`, but may also found a cluster, and has yet to ask those addresses."""
+    """Whether it has `join`, but may also bootstrap a cluster, and has yet to ask those addresses."""
     is_local: bool = False
     """Whether it listens only on loopback, and without authentication, as in a test."""
 
@@ -409,9 +409,7 @@ class Action(enum.Enum):
     AWAIT_OPERATOR = "wait for an operator"
     REJOIN = "rejoin under a new ID"
     RESUME = "resume, after asking the peers"
-    DISCOVER = (
-        "join if an address has data; [found](#founding) only once all have answered that they have none"
-    )
+    DISCOVER = "join if an address has data; [bootstrap](#bootstrap-by-discovery) only once all have answered that they have none"
     JOIN = "join"
     BOOTSTRAP = "bootstrap"
 

@@ -83,7 +83,7 @@ class Runtime:
     Attributes:
         cluster_id: the ID of the cluster, for the status; 0 if it is not known.
         parent_history_id: the history ID of the cluster from which this one was recovered; otherwise 0.
-        was_founded: whether the member knew at its start that its cluster exists, even if its log is empty.
+        was_bootstrapped: whether the member knew at its start that its cluster exists, even if its log is empty.
         is_contested: returns whether another cluster is known at the address of a current or former member.
         landmarks: returns the index, term and checksum of a few committed entries, which reveal a fork.
         gone: the peers that have been down for so long that a cluster which heals no longer waits for them.
@@ -126,7 +126,7 @@ class Runtime:
         backlog_seconds: float = 0.0,
     ) -> None:
         self.cluster_id = self.parent_history_id = 0
-        self.was_founded = False
+        self.was_bootstrapped = False
         self.is_contested: Callable[[], bool] = lambda: False
         self.landmarks: Callable[[], tuple[tuple[Index, Term, int], ...]] = tuple
         self.gone: list[NodeId] = []
@@ -260,13 +260,13 @@ class Runtime:
 
     async def _begin(self) -> None:
         """Start participating once the peers have confirmed that this member has not lost its data."""
-        founding, raft = self._vetting, self.raft
-        if founding is None:
+        vetting, raft = self._vetting, self.raft
+        if vetting is None:
             self._participate()
             return
         raft.hold_back()
-        self._register(founding.heard, lambda peer: None)
-        await founding.begin(
+        self._register(vetting.heard, lambda peer: None)
+        await vetting.begin(
             lambda: raft.configuration,
             position=lambda: (raft.term, raft.log.last_index),
             has_leader=lambda: raft.leader_id != NOBODY,

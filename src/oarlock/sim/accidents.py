@@ -88,7 +88,7 @@ class Accidents:
         real = {member: self._mount(member, MemoryFiles(), part) for member in late}
         if alone:
             self._note(late, "still has its single-member bootstrap flags")
-            late[0].founding = _configuration(late)
+            late[0].initial_configuration = _configuration(late)
             self._cut_off(late[0], rng.choice((0, 5, 5)) * self._timeout)
         self._start(late)
         intact = [member for member in self._members if member not in late]

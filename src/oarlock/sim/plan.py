@@ -69,7 +69,7 @@ Operation = Literal[
     "retire",
 ]
 """The further kinds of faults of that workload: see `oarlock.sim.engine.orchestrator`."""
-FOUNDING_FAULTS: tuple[Operation, ...] = ("bad_release", "crash_founding")
+BOOTSTRAP_FAULTS: tuple[Operation, ...] = ("bad_release", "crash_founding")
 _IN_ANY_FLEET: tuple[FaultKind | Operation, ...] = (
     *("blue_green", "blue_green", "scale", "lose_two", "replace", "wipe", "retire"),
     *("pause", "isolate", "one_way", "lossy", "transfer"),
@@ -232,7 +232,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     archive: ArchiveBudget | None = None
     """None if the members keep no archive, like the server."""
     bootstrap_expect: Annotated[int, Meta(ge=3, le=7)] = 3
-    """How many members found the cluster, in a fleet."""
+    """How many members bootstrap the cluster, in a fleet."""
     dns_lag: Seconds = 0.0
     """The greatest age of an answer from DNS, in a fleet."""
 

@@ -135,7 +135,7 @@ class Report(msgspec.Struct, frozen=True):
     repairs: tuple[DivergenceKind, ...] = ()
     """The divergences of the plan that the consistency check has found and repaired."""
     fleet: dict[str, int] = {}
-    """How many foundings, moves, evictions and passed votes a fleet has had."""
+    """How many bootstraps, moves, evictions and passed votes a fleet has had."""
     builds: dict[str, int] = {}
     """How many upgrades have succeeded and failed, states were refused, and deployments have stalled."""
     statements: dict[str, int] = {}
@@ -479,4 +479,4 @@ class Simulation:
     def _fleet_counts(self) -> dict[str, int]:
         if not isinstance(self.cluster, Fleet):
             return {}
-        return {"foundings": len(self.cluster.founded), **count_changes(self.checkers.logs.committed)}
+        return {"foundings": len(self.cluster.bootstrapped), **count_changes(self.checkers.logs.committed)}

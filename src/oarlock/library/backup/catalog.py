@@ -1,7 +1,7 @@
 """Decides from the names of backups which is the newest, and which may be deleted. No clock has a say.
 
 Each backup has a number, one above the highest that its writer has found. A history *succeeds* another if
-both descend from the same founding, and its first backup came after the other's last. Histories without a
+both descend from the same bootstrap, and its first backup came after the other's last. Histories without a
 successor are *rivals*, such as production and a copy of it. Only an operator can choose between them.
 """
 
@@ -28,7 +28,7 @@ class Listed(NamedTuple):
     since: int
     """The number of its history's first backup, which may have been pruned."""
     family: int
-    """The lower half of the founded cluster's history ID, which restores and recoveries pass on."""
+    """The lower half of the bootstrapped cluster's history ID, which restores and recoveries pass on."""
 
     @property
     def name(self) -> str:
@@ -69,10 +69,12 @@ class Catalog:
         """Return the earlier backups of the same history, the newest first."""
         return [each for each in reversed(self._histories.get(backup.history, ())) if each < backup]
 
-    def next_of(self, history: int, founded: int, log_index: int, date: str) -> Listed:
-        """Name a new backup, given the history IDs of its cluster and of the one that was founded."""
+    def next_of(self, history: int, bootstrapped: int, log_index: int, date: str) -> Listed:
+        """Name a new backup, given the history IDs of its cluster and of the one that was bootstrapped."""
         number, last = max((each.number for each in self._lasts), default=0) + 1, self.newest_of(history)
-        return Listed(number, log_index, date, history, last.since if last else number, founded & 0xFFFFFFFF)
+        return Listed(
+            number, log_index, date, history, last.since if last else number, bootstrapped & 0xFFFFFFFF
+        )
 
     def may_have_pruned(self, name: str) -> bool:
         """Whether pruning, which begins with the oldest, explains that a backup is missing."""

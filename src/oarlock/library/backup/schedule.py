@@ -108,7 +108,7 @@ class BackupSchedule:
         self._failing_since = self._misplaced_since = math.inf
         self._failed_at = self._began = monotonic()
         self._is_stranger = False
-        """Whether this cluster was founded empty, and the location only has the backups of others."""
+        """Whether this cluster was bootstrapped empty, and the location only has the backups of others."""
         self._is_unprotected = False
         """What the log has last said."""
         self._sharing = Sharing(_MEMORY_SECONDS)
@@ -187,8 +187,10 @@ class BackupSchedule:
         runtime, every, pause = self._runtime, self._settings.every, 0.0
         tried_at = -math.inf
         while not (runtime.failed.done() or runtime.removed.done()):
-            is_founding = not logged_id(runtime.raft) and self._catalog.newest() and not self._is_stranger
-            has_news = is_founding or self._sharing.has_news(self._catalog)
+            is_bootstrapping = (
+                not logged_id(runtime.raft) and self._catalog.newest() and not self._is_stranger
+            )
+            has_news = is_bootstrapping or self._sharing.has_news(self._catalog)
             seconds = pause or (_NEWS_SECONDS if has_news else LOOK_SECONDS)
             if (self._has_turn() and not pause) or monotonic() >= tried_at + min(every, seconds):
                 try:
@@ -263,8 +265,8 @@ class BackupSchedule:
         if newest is not None:
             send(self._runtime, Found(newest.name, self._origin.may_found), self._runtime.others)
         self._sharing.compare(reports, catalog, monotonic())
-        self._is_stranger = newest is None and catalog.newest() is not None and self._was_founded_empty()
-        mistake = self._describe_unshared() or self._describe_lack_of_founders()
+        self._is_stranger = newest is None and catalog.newest() is not None and self._was_bootstrapped_empty()
+        mistake = self._describe_unshared() or self._describe_lack_of_initial_members()
         self._note_misplaced(await self._find_conflict(newest), mistake)
         if newest is None or await self._is_misleading(newest):
             self._adopt(None, None)
@@ -273,7 +275,7 @@ class BackupSchedule:
             self._adopt(newest if content else None, content)
         self._looked_at = monotonic()
 
-    def _was_founded_empty(self) -> bool:
+    def _was_bootstrapped_empty(self) -> bool:
         status = self._runtime.status()
         if status.history is None or status.history.origin != "bootstrap":
             return False
@@ -304,7 +306,7 @@ class BackupSchedule:
                 )
         return ""
 
-    def _describe_lack_of_founders(self) -> str:
+    def _describe_lack_of_initial_members(self) -> str:
         runtime = self._runtime
         if runtime.node_id not in runtime.configuration.ids:  # It has just joined, and lacks the members.
             return ""

@@ -20,7 +20,7 @@ else:  # A shared member and a member's file decode this class.
 class Backups(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Makes a cluster back itself up. Give all members the same value.
 
-    Members that would found a new cluster do not do so if the location has backups.
+    Members that would bootstrap a new cluster do not do so if the location has backups.
 
     Attributes:
         location: A directory, or a URL of fsspec, such as ``s3://bucket/shop``. Each cluster needs its own.

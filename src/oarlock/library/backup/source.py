@@ -21,8 +21,8 @@ from oarlock.library.backup.settings import Backups
 from oarlock.library.backup.sites import Site
 from oarlock.library.backup.store import BackupStore
 from oarlock.library.identity import BootstrapArguments, initial_members, removed_member
+from oarlock.node.backup_bootstrap import Offer
 from oarlock.node.force_new_cluster import locked
-from oarlock.node.refounding import Offer
 from oarlock.node.restore import PARTS
 from oarlock.storage import RealFiles
 
@@ -140,7 +140,7 @@ class StoreSource:
             raise
         except StorageError as error:
             raise StorageError(
-                f"{error}. It is the newest backup, so no cluster is founded. To go back to the one before, "
+                f"{error}. It is the newest backup, so no cluster is bootstrapped. To go back to the one before, "
                 "and lose the writes between them, move this file away"
             ) from None
 

@@ -42,18 +42,18 @@ def warn_about_cluster(origin: BootstrapArguments, runtime: Runtime, *, is_new: 
         )
     has_warned = False
 
-    def warn_founder(configuration: Configuration) -> None:
+    def warn_if_alone(configuration: Configuration) -> None:
         nonlocal has_warned
         if len(configuration.ids) > 1 and not has_warned:
             has_warned = True
             _log.warning(
-                "this member is the only one in its initial_cluster, so without its data it may found a "
+                "this member is the only one in its initial_cluster, so without its data it may bootstrap a "
                 "second cluster: also give it join=, with the other members' URLs, or use bootstrap_expect"
             )
 
     if origin.add_self and len(origin.members) == 1 and set(origin.join) <= {origin.peer_url}:
-        runtime.configuration_observers.append(warn_founder)
-        warn_founder(runtime.configuration)
+        runtime.configuration_observers.append(warn_if_alone)
+        warn_if_alone(runtime.configuration)
 
 
 def _ignored_argument(origin: BootstrapArguments, runtime: Runtime) -> str:

@@ -82,7 +82,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     own: MemberAttributes
     policy: SnapshotPolicy | None
     limits: RuntimeLimits
-    skip_founding_check: bool
+    skip_bootstrap_check: bool
     auto_replace: bool = True
     auto_upgrade: bool = True
     build: str = ""
@@ -210,7 +210,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             own=self.own,
             policy=self.policy,
             limits=self.limits,
-            skip_bootstrap_check=self.skip_founding_check,
+            skip_bootstrap_check=self.skip_bootstrap_check,
             auto_replace=self.auto_replace,
             add_self=origin.add_self,
             max_voters=origin.max_voters,
@@ -353,7 +353,7 @@ class _Embedded(Application):
         foreign = bootstrap is not None and runtime.cluster_id != bootstrap.cluster_id
         # A replacement's log is empty until its first data arrives, and its cluster may have superseded the
         # initial cluster.
-        has_joined = self._is_new or runtime.was_founded
+        has_joined = self._is_new or runtime.was_bootstrapped
         if foreign and not has_joined and not runtime.raft.log.last_index:
             raise DataDirError(
                 f"{data_dir}: belongs to cluster {runtime.cluster_id:x}, which has different initial "

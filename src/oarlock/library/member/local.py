@@ -362,7 +362,7 @@ class LocalAccess(MemberAccess):
 
     async def upgrade(self, timeout: float) -> int:
         self.running()
-        await self.frontend.features.until_founded(timeout)
+        await self.frontend.features.until_bootstrapped(timeout)
         await self._components.builds.switch.before_upgrade(timeout)
         version = await self._components.rollout.switch(timeout)
         if obstacle := await self.frontend.features.upgrade(timeout):

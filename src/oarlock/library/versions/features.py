@@ -124,7 +124,7 @@ class Features:
         """Whether the schema has yet to be logged. An epoch, a version or a lower level would prevent it."""
         return self._machine.execution.awaits_schema
 
-    async def until_founded(self, timeout: float) -> None:
+    async def until_bootstrapped(self, timeout: float) -> None:
         """Wait until a new database has its first level. Raises `RequestTimeout` or `Stopped`."""
         if self._is_new_database():
             runtime = self._runtime

@@ -208,7 +208,7 @@ class Rollout:
             return
         if isinstance(runtime.halted, IncompatibleCode):
             return await self._hand_over_to_running_voter()
-        if sequencer is not None and sequencer.executor.is_founding:
+        if sequencer is not None and sequencer.executor.is_bootstrapping:
             return
         version = self._common_version()
         if version <= self._machine.version or self.manual or self._has_build() or self._own().failed_upgrade:

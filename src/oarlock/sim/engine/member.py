@@ -60,7 +60,7 @@ class SimMember(Application):
 
     Args:
         number: the number of the machine, which is the member's first ID.
-        founding: the cluster's initial configuration, or None if the member joins an existing cluster.
+        initial_configuration: the cluster's initial configuration, or None if the member joins an existing cluster.
         addresses: returns the peer URLs of all machines.
         was_removed: returns whether the cluster has committed a member's removal.
 
@@ -84,7 +84,7 @@ class SimMember(Application):
         setting: SimContext,
         disk: Disk,
         number: int,
-        founding: Configuration | None,
+        initial_configuration: Configuration | None,
         addresses: Callable[[], list[str]],
         was_removed: Callable[[NodeId], bool],
     ) -> None:
@@ -115,7 +115,7 @@ class SimMember(Application):
         """Whether the supervisor restarts the process when it exits."""
         self._setting = setting
         self.directory = setting.directory / self.name
-        self.founding = founding
+        self.initial_configuration = initial_configuration
         self._addresses = addresses
         self._was_removed = was_removed
         self._next_id = number + _NEXT_ID
@@ -171,7 +171,9 @@ class SimMember(Application):
 
     @property
     def has_disk(self) -> bool:
-        may_lack_it = not self._setting.has_store and (self.founding is not None or self.seed is not None)
+        may_lack_it = not self._setting.has_store and (
+            self.initial_configuration is not None or self.seed is not None
+        )
         return not (may_lack_it and self.number in self.parameters.without_disk)
 
     @property
@@ -358,20 +360,26 @@ class SimMember(Application):
         return Node(self._node_settings(), self, self._environment(loop))
 
     def _node_settings(self) -> NodeSettings:
-        parameters, founding, own_url = self.parameters, self.founding, url_of(self.host.name)
+        parameters, initial_configuration, own_url = (
+            self.parameters,
+            self.initial_configuration,
+            url_of(self.host.name),
+        )
         known = [url_of(self.seed.name)] if self.seed and self.starts == 1 else self._addresses()
         return NodeSettings(
             name=self.name,
             peer_urls=(own_url,),
             data_dir=self.directory if self.has_disk else None,
-            bootstrap=None if founding is None else Bootstrap(CLUSTER_ID, self.number, founding),
-            join=tuple(url for url in known if url != own_url and founding is None),
+            bootstrap=None
+            if initial_configuration is None
+            else Bootstrap(CLUSTER_ID, self.number, initial_configuration),
+            join=tuple(url for url in known if url != own_url and initial_configuration is None),
             config=self._setting.core_config(1),
             own=MemberAttributes(name=self.name, priority=self._setting.priority(self.number)),
             policy=self._setting.snapshot_policy,
             limits=RuntimeLimits(request_timeout=parameters.request_timeout),
             force_new_cluster=self.force_flag,
-            add_self=self.seed is not None or (founding is not None and parameters.all_add_self),
+            add_self=self.seed is not None or (initial_configuration is not None and parameters.all_add_self),
             max_voters=parameters.max_voters,
             callers=Callers.AUTHENTICATED,
         )

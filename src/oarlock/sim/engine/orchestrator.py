@@ -6,7 +6,7 @@ and they postpone the later faults. A target such as `n2` means the second conta
 
 ==============  =================================================================================
 bad_release     the first program exits as soon as its member has started, and is then corrected
-crash_founding  the targets crash at a random moment of the founding, and may move or lose their volumes
+crash_founding  the targets crash at a random moment of the bootstrap, and may move or lose their volumes
 move            the targets are killed, and restart at other addresses within `seconds`
 blue_green      new containers replace all old ones, which stop cleanly while new ones may pause or be cut off
 scale           containers are added, or stop cleanly
@@ -35,7 +35,7 @@ from oarlock.sim.engine.event_log import NOBODY
 from oarlock.sim.engine.faults import START_OPERATIONS, Faults
 from oarlock.sim.engine.fleet import Container, Fleet
 from oarlock.sim.engine.loop import ProcessLoop
-from oarlock.sim.plan import FOUNDING_FAULTS, LEADER, Fault
+from oarlock.sim.plan import BOOTSTRAP_FAULTS, LEADER, Fault
 
 PATIENCE_SECONDS = 150.0
 GRACE_SECONDS = 30.0
@@ -69,7 +69,7 @@ class Orchestrator:
         self._random = fleet.world.stream("orchestrator")
         self._calm_at = 0.0
         """When all faults so far have ended."""
-        self._latest = "the founding"
+        self._latest = "the bootstrap"
         self._operations: dict[str, Callable[[Container], None]] = {
             "blue_green": lambda target: self._blue_green(),
             "scale": lambda target: self._scale(),
@@ -83,10 +83,10 @@ class Orchestrator:
 
     def run(self, faults: Sequence[Fault]) -> None:
         """Found the cluster, carry out the faults, and wait until the cluster has healed."""
-        self._found(next((each for each in faults if each.kind in FOUNDING_FAULTS), None))
+        self._bootstrap(next((each for each in faults if each.kind in BOOTSTRAP_FAULTS), None))
         previous = 0.0
         for fault in faults:
-            if fault.kind not in FOUNDING_FAULTS:
+            if fault.kind not in BOOTSTRAP_FAULTS:
                 self.wait(fault.at - previous)
                 self._carry_out(fault)
                 previous = fault.at
@@ -119,9 +119,9 @@ class Orchestrator:
         found += [each for place, each in enumerate(containers, 1) if f"n{place}" in fault.targets]
         return list(dict.fromkeys(found)) or containers[-1:]
 
-    # ---- Founding
+    # ---- Bootstrap
 
-    def _found(self, fault: Fault | None) -> None:
+    def _bootstrap(self, fault: Fault | None) -> None:
         containers, spread = self._fleet.containers, self._random.choice((0.0, 0.3, 5.0))
         for container in containers:
             self._world.after(self._random.uniform(0.0, spread), container.start)
@@ -130,7 +130,7 @@ class Orchestrator:
             if fault.kind == "bad_release":
                 self._bad_release()
             else:
-                self._crash_founding(fault)
+                self._crash_bootstrap(fault)
         self.until(lambda: containers[0].problem() if all(each.problem() for each in containers) else "")
 
     def _bad_release(self) -> None:
@@ -143,12 +143,12 @@ class Orchestrator:
             container.has_bug = False
         self._restart(containers, 1.0, moves=self._random.random() < 0.5)
 
-    def _crash_founding(self, fault: Fault) -> None:
+    def _crash_bootstrap(self, fault: Fault) -> None:
         fleet, random = self._fleet, self._random
         if random.random() < 0.3 and fleet.has_disks:
             for container in self._targets(fault):
                 container.start(fuse=random.randrange(2 * START_OPERATIONS))
-        self._run_until(lambda: bool(fleet.founded), PATIENCE_SECONDS)
+        self._run_until(lambda: bool(fleet.bootstrapped), PATIENCE_SECONDS)
         seconds = 2.0 ** random.uniform(-10.0, 1.5)
         loses_volumes = not fleet.has_disks or random.random() < 0.3
         # From the first vote on, the loss of several volumes may be the loss of a majority.

@@ -172,8 +172,8 @@ class MachineWorkload:
         self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
     ) -> None:
         replica = self._replicas[member.name]
-        is_founder = self.upgrade is None or replica.is_old
-        if self._schema and is_founder and replica.adapter.version < replica.adapter.code_version:
+        is_initial = self.upgrade is None or replica.is_old
+        if self._schema and is_initial and replica.adapter.version < replica.adapter.code_version:
             answer(MemberResponse(error="a new cluster runs its upgrades before its first call"))
         elif isinstance(request, Submit):
             tag = request.tag

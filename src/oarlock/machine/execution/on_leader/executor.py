@@ -134,7 +134,7 @@ class Executor:
         return self._adapter.logs_statements
 
     @property
-    def is_founding(self) -> bool:
+    def is_bootstrapping(self) -> bool:
         """Whether a new cluster has yet to log its feature level, which decides who runs its upgrades."""
         return self._adapter.execution.awaits_schema
 
@@ -165,7 +165,7 @@ class Executor:
         self.is_upgrading = first.name == SWITCH and self._is_runnable(first)
         if self.is_upgrading:
             return self._alone(Subject.UPGRADES, commands[0], time, partial(self._switch, number_in(first)))
-        if first.name == ENABLE and self.is_founding and number_in(first) >= Since.STATEMENTS:
+        if first.name == ENABLE and self.is_bootstrapping and number_in(first) >= Since.STATEMENTS:
             return self._alone(Subject.SCHEMA, commands[0], time, self._log.record_schema)
         if first.name in _CHANGE_THE_RULES:
             return Batch([commands[0]])

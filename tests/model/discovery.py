@@ -31,7 +31,7 @@ class World(NamedTuple):
     timeouts: int
 
 
-class Founding:
+class Discovery:
     """The hosts have started in order. At first, DNS shows each only itself and the earlier ones.
 
     A process that has restarted is the latest, so it sees all hosts.
@@ -74,8 +74,12 @@ class Founding:
             return
         decision = self._decide(place, host)
         joined = max((world.hosts[int(url)].cluster for url in decision.join), default=0)
-        step = "founds" if decision.founders else "joins" if joined else "waits"
-        yield step, Host(host.id, host.view, decision.agreed, host.id if decision.founders else joined), world
+        step = "founds" if decision.initial_voters else "joins" if joined else "waits"
+        yield (
+            step,
+            Host(host.id, host.view, decision.agreed, host.id if decision.initial_voters else joined),
+            world,
+        )
 
     def _decide(self, place: int, host: Host) -> discovery.Decision:
         own = self._presence(place, host)

@@ -42,7 +42,7 @@ class Offer(NamedTuple):
 
 
 def decide(own: Presence, survey: Survey, offer: Offer) -> Decision:
-    """Decide for a member with `bootstrap_expect`. Nobody founds a cluster without its agreement."""
+    """Decide for a member with `bootstrap_expect`. Nobody bootstraps a cluster without its agreement."""
     decision = discovery.decide(own, survey, offer.digest)
     return _wait_for_store(offer) if offer.unknown and not decision.join else decision
 
@@ -61,7 +61,7 @@ def decide_as_initial(initial: tuple[Member, ...], survey: Survey, offer: Offer)
     ):
         waits_for = f"{listed(names)} to find the same backup, with restore=True and an empty data directory"
     else:
-        return Decision(founders=initial, agreed=offer.digest)
+        return Decision(initial_voters=initial, agreed=offer.digest)
     return Decision(waits_for=waits_for, agreed=offer.digest)
 
 

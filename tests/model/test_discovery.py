@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from oarlock.node import discovery
+from tests.model.discovery import ONE_CLUSTER, Discovery
 from tests.model.explorer import explore
-from tests.model.founding import ONE_CLUSTER, Founding
 from tests.raft.mutation import Mutation, broken
 from tests.settings import scaled
 
@@ -21,7 +21,7 @@ LARGE = [((30, 20, 10), 1, 0, 1), ((30, 20, 10), 2, 1, 0), ((10, 30, 20), 3, 1, 
     scaled(SMALL, nightly=SMALL + LARGE),
 )
 def test_no_order_of_steps_founds_two_clusters(ids, expected, crashes, timeouts):
-    result = explore(Founding(ids, expected, crashes, timeouts))
+    result = explore(Discovery(ids, expected, crashes, timeouts))
     print(result)
     assert result.complete, str(result)
     assert {"founds", "joins"} <= {step.split()[1] for step in result.taken}
@@ -37,8 +37,8 @@ def test_no_order_of_steps_founds_two_clusters(ids, expected, crashes, timeouts)
 )
 def test_there_are_two_clusters_without_the_rule(function, clause):
     with broken(Mutation(clause, clause, function, clause, "False:" if clause.endswith(":") else "False")):
-        assert explore(Founding((20, 10), 1, timeouts=2)).violation == ONE_CLUSTER
+        assert explore(Discovery((20, 10), 1, timeouts=2)).violation == ONE_CLUSTER
 
 
 def test_members_that_dns_hides_from_each_other_found_two_clusters():
-    assert explore(Founding((20, 10), 1, views=[(0,), (1,)])).violation == ONE_CLUSTER
+    assert explore(Discovery((20, 10), 1, views=[(0,), (1,)])).violation == ONE_CLUSTER
