@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from oarlock.library.backup.settings import Backups
     from oarlock.library.changes import StateChange
     from oarlock.library.events import ClusterChange
-    from oarlock.library.members import MemberInfo
+    from oarlock.library.membership import MemberInfo
     from oarlock.library.named.client.channel_handles import NamedChannel
     from oarlock.library.named.client.consumer import Consumer, Delivery
     from oarlock.library.named.client.handles import NamedCounter, NamedDict, NamedSet
@@ -102,7 +102,7 @@ else:
             ".library.changes": "StateChange",
             ".library.past.replay": "replay",
             ".library.events": "ClusterChange",
-            ".library.members": "MemberInfo",
+            ".library.membership": "MemberInfo",
             ".library.named.client.channel_handles": "NamedChannel",
             ".library.named.client.consumer": "Consumer Delivery",
             ".library.named.client.handles": "NamedCounter NamedDict NamedSet",

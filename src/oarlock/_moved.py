@@ -12,6 +12,8 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 MOVED = {
+    # compat-data: 0.9
+    "library.members": "library.membership",
     # compat-data: 0.8
     "library.backup_store.settings": "library.backup.settings",
     "library.consistency.replay": "library.past.replay",
@@ -31,7 +33,7 @@ MOVED = {
     "etcd_pb.rpc_pb2": "rpc.etcd_pb.rpc_pb2",
     "grpc": "rpc.grpc",
     "grpc.status": "rpc.grpc.status",
-    "members": "library.members",
+    "members": "library.membership",
     "replica": "runtime",
     "replica.limits": "runtime.settings",
     "replica.snapshots": "runtime.settings",

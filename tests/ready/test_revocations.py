@@ -13,7 +13,7 @@ from oarlock import Backups
 from oarlock.library.backup.source import StoreSource
 from oarlock.library.backups import write_backup
 from oarlock.library.config_files import MemberFile, read_file
-from oarlock.library.members import new_member
+from oarlock.library.membership import new_member
 from oarlock.raft import Configuration, Member
 from oarlock.raft.types import Snapshot
 from oarlock.ready.files import origin_of

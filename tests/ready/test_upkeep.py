@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from oarlock.cli import run
 from oarlock.library.config_files import MemberFile, read_file
-from oarlock.library.members import new_member
+from oarlock.library.membership import new_member
 from oarlock.monitoring.doctor import diagnose
 from oarlock.raft import Member
 from oarlock.ready import files, member

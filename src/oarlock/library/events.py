@@ -18,7 +18,7 @@ import msgspec
 
 from oarlock.errors import Stopped
 from oarlock.library.access import ClusterView, MemberAccess
-from oarlock.library.members import MemberInfo, members_of
+from oarlock.library.membership import MemberInfo, members_of
 
 _POLL_SECONDS = 0.02
 """How often a waiting reader looks at the member's view. An election takes far longer."""

@@ -14,7 +14,7 @@ from oarlock.host.concurrency.callbacks import require_blocking
 from oarlock.host.concurrency.cleanups import after_cleanups
 from oarlock.library.access import WRITE_SECONDS, Access
 from oarlock.library.changes import StateChanges
-from oarlock.library.members import change_with_new_voters, id_of, ids_of, new_member
+from oarlock.library.membership import change_with_new_voters, id_of, ids_of, new_member
 from oarlock.library.recipes.lease import ABANDON_SECONDS
 from oarlock.library.requests import Requests
 from oarlock.library.session import Session, check_session_numbers

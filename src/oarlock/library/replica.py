@@ -26,7 +26,7 @@ from oarlock.library.identity import BootstrapArguments, either_token, own_peer_
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.member.monitoring import check_health, make_collector, page_address
-from oarlock.library.members import (
+from oarlock.library.membership import (
     MemberInfo,
     members_of,
 )

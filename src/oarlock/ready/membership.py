@@ -11,7 +11,7 @@ from oarlock.decoders import json_decoder
 from oarlock.errors import OutcomeUnknown, UsageError
 from oarlock.library.access import Access
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
-from oarlock.library.members import id_of, new_member
+from oarlock.library.membership import id_of, new_member
 from oarlock.library.remote.client import RemoteAccess
 from oarlock.library.remote.messages import GetStatus
 from oarlock.raft import Configuration, Member

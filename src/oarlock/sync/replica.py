@@ -22,7 +22,7 @@ from oarlock.host.concurrency.threads import Messenger, messenger
 from oarlock.host.web_servers import exit_if_worker_stops
 from oarlock.library.backup.settings import Backups
 from oarlock.library.member.monitoring import check_health, make_collector
-from oarlock.library.members import MemberInfo
+from oarlock.library.membership import MemberInfo
 from oarlock.library.replica import M
 from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.machine.direct_calls import announce_start

@@ -46,7 +46,7 @@ from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.components import Components
 from oarlock.library.member.failure_log import FailureLog
 from oarlock.library.member.reachability import Reachability
-from oarlock.library.members import unseated
+from oarlock.library.membership import unseated
 from oarlock.library.methods import Methods
 from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_state
 from oarlock.library.remote.protocol.caller import GRACE_SECONDS

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from oarlock.errors import UsageError
-from oarlock.library.members import id_of, ids_of
+from oarlock.library.membership import id_of, ids_of
 from oarlock.raft import Configuration, Member
 
 TEAM = Configuration(voters=(1, 2), members=(Member(1, "node1"), Member(2, "n")))
