@@ -360,7 +360,7 @@ RETURN = (
     Planted(
         Mutation(
             "founder_without_data_takes_part",
-            "a founding member without data takes part only if the others confirm that it is new",
+            "an initial member without data takes part only if the others confirm that it is new",
             Vetting.begin,
             "and self._record.unconfirmed:",
             "and False:",

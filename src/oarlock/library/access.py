@@ -55,7 +55,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     unreachable: tuple[NodeId, ...] = ()
     """The members that this member cannot reach."""
     unseated: tuple[NodeId, ...] = ()
-    """The IDs of this member that are not to be shown as voters: see `oarlock.library.membership.unseated`."""
+    """The IDs of this member that are not shown as voters: see `oarlock.library.membership.unseated`."""
 
     def without_leader(self) -> ClusterView:
         """Return the view of a member that has stopped."""

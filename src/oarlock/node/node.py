@@ -78,10 +78,10 @@ _LOOK_SECONDS, _LOOK_SECONDS_MAX = 0.1, 1.0
 _JOIN_SECONDS = 10.0
 """How long a member asks those that it has found, before it searches again."""
 _NO_CLUSTER = (
-    "This member has found no cluster to join. A new one is bootstrapped only when every address in `join` has "
-    "answered, because a silent one may have the data: start those members, or remove their addresses. A DNS "
-    "name has to list all members, including those that are not ready. If it has another address for this "
-    "member, give that one as peer_url"
+    "This member has found no cluster to join. A new one is bootstrapped only when every address in `join` "
+    "has answered, because a silent one may have the data: start those members, or remove their addresses. "
+    "A DNS name has to list all members, including those that are not ready. If it has another address for "
+    "this member, give that one as peer_url"
 )
 _NO_RESTORE = (
     "This member bootstraps a cluster only if it can read the location of its backups. If there are any, all "
@@ -605,7 +605,7 @@ class Node:
         return runtime
 
     def _cluster_token(self, source: JoinResponse | Identity | None) -> str:
-        """Return the token that the cluster was bootstrapped with; that of the settings if it is not recorded."""
+        """Return the token of the cluster's bootstrap, or that of the settings if none is recorded."""
         given = self._settings.token
         token = given if source is None else source.token or given
         if token != given and self._settings.names_token:
@@ -619,7 +619,7 @@ class Node:
         return Lobby(*arguments) if backups is None else BackupLobby(*arguments, backups)
 
     async def _discover(self) -> JoinResponse | Bootstrap | None:
-        """Join the cluster at the addresses in `join`, or return the one to bootstrap; None after a restore."""
+        """Join the cluster at the `join` addresses, or return the one to bootstrap; None after a restore."""
         lobby, report, joining = self._lobby(), WaitingLog(), WaitingLog()
         found: JoinResponse | Bootstrap | None = None
         previous, pause = None, _LOOK_SECONDS

@@ -409,7 +409,10 @@ class Action(enum.Enum):
     AWAIT_OPERATOR = "wait for an operator"
     REJOIN = "rejoin under a new ID"
     RESUME = "resume, after asking the peers"
-    DISCOVER = "join if an address has data; [bootstrap](#bootstrap-by-discovery) only once all have answered that they have none"
+    DISCOVER = (
+        "join if an address has data; [bootstrap](#bootstrap-by-discovery) only once all have answered that "
+        "they have none"
+    )
     JOIN = "join"
     BOOTSTRAP = "bootstrap"
 

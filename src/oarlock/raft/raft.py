@@ -173,7 +173,10 @@ class Raft:
         may set this. They are the last choice for a transfer, and their priorities do not count."""
         self.holds_back: Callable[[Sequence[bytes], NodeId], bool] | None = None
         """Gets the commands that a leader is about to append, and their sender. If it returns True, the
-        driver has taken them, and calls `append_held` in this term or never. It may raise `Busy`."""
+        driver has taken them, and calls `append_held` in this term or never. It may raise `Busy`.
+
+        This has nothing to do with the method `hold_back`, which suspends elections.
+        """
         self.answered_round = 0
         """The current leader's latest heartbeat round that this member has acknowledged."""
         self.forwarded_reads: dict[int, float] = {}
@@ -320,7 +323,10 @@ class Raft:
             candidate.tick_election(self)
 
     def hold_back(self) -> None:
-        """Suspend the election timer, so that this member does not campaign until `begin` is called."""
+        """Suspend the election timer, so that this member does not campaign until `begin` is called.
+
+        This has nothing to do with the attribute `holds_back`, which intercepts commands.
+        """
         self.timer.deadline = math.inf
 
     def begin(self, now: float) -> None:

@@ -83,7 +83,7 @@ class Runtime:
     Attributes:
         cluster_id: the ID of the cluster, for the status; 0 if it is not known.
         parent_history_id: the history ID of the cluster from which this one was recovered; otherwise 0.
-        was_bootstrapped: whether the member knew at its start that its cluster exists, even if its log is empty.
+        was_bootstrapped: whether the member knew at its start that its cluster exists, even without a log.
         is_contested: returns whether another cluster is known at the address of a current or former member.
         landmarks: returns the index, term and checksum of a few committed entries, which reveal a fork.
         gone: the peers that have been down for so long that a cluster which heals no longer waits for them.

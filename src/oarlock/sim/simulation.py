@@ -479,4 +479,4 @@ class Simulation:
     def _fleet_counts(self) -> dict[str, int]:
         if not isinstance(self.cluster, Fleet):
             return {}
-        return {"foundings": len(self.cluster.bootstrapped), **count_changes(self.checkers.logs.committed)}
+        return {"foundings": len(self.cluster.cluster_ids), **count_changes(self.checkers.logs.committed)}

@@ -59,10 +59,10 @@ def run_upgrade(writer: Writer, upgrade: Callable[[], object]) -> None:
             f"a row of {table} refers to a missing row of {parent} (ON DELETE and ON UPDATE do not run in an "
             "upgrade)"
         )
-    _check_still_attached(writer, attached, keys)
+    _check_triggers_and_indexes(writer, attached, keys)
 
 
-def _check_still_attached(
+def _check_triggers_and_indexes(
     writer: Connection, attached: list[tuple[str, str, str, bool]], keys: dict[str, _Key]
 ) -> None:
     """Refuse a replaced table that lacks a trigger or a unique index, which DROP TABLE removes silently.

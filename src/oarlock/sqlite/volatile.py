@@ -1,4 +1,4 @@
-"""`VolatileFunctions`: SQL's functions for the clock and for random values, which every member has to see alike.
+"""`VolatileFunctions`: SQL's functions for the clock and for random values, which all members see alike.
 
 On the leader, a statement *draws* values: the time once, a seed once, and the result of each call that
 depends on the host. They are logged with the statement, and every member gets them in the same order.

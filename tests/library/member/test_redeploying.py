@@ -51,7 +51,7 @@ async def test_a_founder_without_join_is_warned_once_its_cluster_grows(fleet, ca
     await fleet.start("a", add_self=True)
     assert "second cluster" not in caplog.text
     await fleet.start("bc")
-    assert caplog.text.count("may found a second cluster") == 1
+    assert caplog.text.count("may bootstrap a second cluster") == 1
 
 
 @pytest.mark.parametrize(("initial", "argument"), [("b", "join"), ("abc", "initial_cluster")])

@@ -140,8 +140,8 @@ class StoreSource:
             raise
         except StorageError as error:
             raise StorageError(
-                f"{error}. It is the newest backup, so no cluster is bootstrapped. To go back to the one before, "
-                "and lose the writes between them, move this file away"
+                f"{error}. It is the newest backup, so no cluster is bootstrapped. To go back to the one "
+                "before, and lose the writes between them, move this file away"
             ) from None
 
     def _restore(self, offer: Offer) -> bool:

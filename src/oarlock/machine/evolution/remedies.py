@@ -227,7 +227,7 @@ class Remedies:
             self._removed[f"{label}.{name}"] = None
 
     def _retyped(self, label: str, name: str, before: Node, after: Node, writer: Types, reader: Types) -> str:
-        """Return the annotation with which a field reads its stored values, or "" if it has one."""
+        """Return an annotation that reads a field's stored values, or "" if there is none to suggest."""
         misfits = [*self._misfits.get((label, name), {}).values()]
         record, key = (misfits[0].place.record, misfits[0].place.key) if misfits else (None, "")
         tree = None if record is None else record.fields[key][1]

@@ -68,7 +68,7 @@ class Proof:
 
 
 class _Unproven(Exception):
-    """Ends a pass."""
+    """Raised when a value cannot be proved exact."""
 
 
 def _give_up(value: Any, proof: Proof) -> None:

@@ -87,7 +87,7 @@ class Container(SimMember):
     async def _make_transport(self, cluster_id: int, member_id: NodeId, _: OnRoundTrip) -> SimTransport:
         self.host.listened = next(self._fleet.process_numbers)
         if cluster_id:
-            self._fleet.bootstrapped.add(cluster_id)
+            self._fleet.cluster_ids.add(cluster_id)
         return await super()._make_transport(cluster_id, member_id, _)
 
 
@@ -95,7 +95,7 @@ class Fleet(Cluster):
     """The containers that exist now, their addresses, and the DNS name that lists them.
 
     Attributes:
-        bootstrapped: the IDs of the clusters whose bootstrap has begun.
+        cluster_ids: the IDs of the clusters whose bootstrap has begun.
         process_numbers: orders the processes of a member across its hosts.
     """
 
@@ -103,7 +103,7 @@ class Fleet(Cluster):
         parameters = context.parameters
         self.has_disks = not parameters.without_disk
         self.containers: list[Container] = []
-        self.bootstrapped: set[int] = set()
+        self.cluster_ids: set[int] = set()
         self.process_numbers = itertools.count()
         self._numbers = itertools.count(1)
         self._random = context.world.stream("fleet")

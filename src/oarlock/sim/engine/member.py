@@ -60,7 +60,7 @@ class SimMember(Application):
 
     Args:
         number: the number of the machine, which is the member's first ID.
-        initial_configuration: the cluster's initial configuration, or None if the member joins an existing cluster.
+        initial_configuration: that of the new cluster, or None if the member joins an existing one.
         addresses: returns the peer URLs of all machines.
         was_removed: returns whether the cluster has committed a member's removal.
 

@@ -148,7 +148,7 @@ class Orchestrator:
         if random.random() < 0.3 and fleet.has_disks:
             for container in self._targets(fault):
                 container.start(fuse=random.randrange(2 * START_OPERATIONS))
-        self._run_until(lambda: bool(fleet.bootstrapped), PATIENCE_SECONDS)
+        self._run_until(lambda: bool(fleet.cluster_ids), PATIENCE_SECONDS)
         seconds = 2.0 ** random.uniform(-10.0, 1.5)
         loses_volumes = not fleet.has_disks or random.random() < 0.3
         # From the first vote on, the loss of several volumes may be the loss of a majority.

@@ -163,7 +163,7 @@ class JobQueue(PriorityQueue[bytes]):
         """Append an item, and return its ID. The caller has checked the key and the capacity."""
         due, history = due_after(delay) if delay else 0.0, None
         if self.has_histories:
-            # A new queue begins above the tokens and IDs of the deleted ones.
+            # Never reuse the IDs or tokens of a deleted queue.
             self._last_id = max(self._last_id or self._last_token, running_epoch())
             if due or key:
                 history = History(self._last_id + 1, now(), due or now(), key)
