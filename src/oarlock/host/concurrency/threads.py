@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from importlib import import_module
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
@@ -47,7 +47,7 @@ def has_greenlets() -> bool:
 
 
 def start_thread(target: Callable[[], object], name: str) -> None:
-    """Run a function in a native daemon thread."""
+    """Run a function in a native daemon thread, whose context is empty even if threads inherit theirs."""
 
     def run_unlisted() -> None:
         unlisted_threads.add(threading.get_native_id())
@@ -59,7 +59,7 @@ def start_thread(target: Callable[[], object], name: str) -> None:
     if has_greenlets():
         unpatched("_thread", "start_new_thread")(run_unlisted, ())
     else:
-        threading.Thread(target=target, name=name, daemon=True).start()
+        Context().run(threading.Thread(target=target, name=name, daemon=True).start)
 
 
 def stack_of(ident: int) -> str:
