@@ -8,8 +8,6 @@ READY := $(VENV)/.ready
 JOBS ?= 4
 PYTEST := $(BIN)/python -m pytest --dist worksteal -q -rsfE
 WINDOWS := $(abspath $(VENV))/windows
-NEWEST_PYTHON := 3.15
-NEWEST := $(abspath $(VENV))/python$(NEWEST_PYTHON)
 ifeq ($(shell uname),Darwin)
 # The other tests use /proc, namespaces or several loopback addresses.
 TESTS ?= tests/systems tests/raft tests/wire tests/machine tests/linearizability -m "not mutations"
@@ -19,7 +17,7 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all test-newest windows wine celery airflow mutations coverage timings types check package images bench sim site site-check proto clean
+.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all test-newest test-pythons windows wine celery airflow mutations coverage timings types check package images bench sim site site-check proto clean
 
 help: ## Show the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -67,15 +65,11 @@ test-peers: compiled ## Run the tests with etcd, earlier releases, a browser, na
 test-all: compiled ## Run the three tiers above together.
 	$(PYTEST) -n $(JOBS) --durations 30 --tier first --tier faults --tier peers
 
-$(NEWEST)/.ready: $(READY)
-	rm -rf $(NEWEST)
-	micromamba create --yes --quiet --prefix $(NEWEST) --channel conda-forge python=$(NEWEST_PYTHON) pip
-	$(NEWEST)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint requirements/dev.txt \
-	  --editable . attrs hypothesis pydantic pytest pytest-asyncio pytest-timeout wrapt
-	@touch $@
+test-newest: $(READY) ## Run the tests that depend most on the interpreter, on the newest and a free-threaded Python. Needs micromamba.
+	$(BIN)/python scripts/check_pythons.py --short
 
-test-newest: $(NEWEST)/.ready ## Run the tests that depend most on the interpreter, on the newest Python. Needs micromamba.
-	$(NEWEST)/bin/python -m pytest -q -rsfE --tier first tests/machine tests/tls tests/library/consistency/test_outside_state.py
+test-pythons: $(READY) ## Run the first tier on every other supported Python. PYTHONS=3.14t chooses some. Needs micromamba.
+	$(BIN)/python scripts/check_pythons.py --jobs $(JOBS) $(PYTHONS)
 
 # Later versions of Python, cryptography and bcrypt, and all of fastcrc and pydantic, use parts of Windows that Wine 8 lacks.
 # Python has a directory of its own, because it would read a pyvenv.cfg in the parent directory.

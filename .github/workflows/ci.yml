@@ -28,6 +28,7 @@ jobs:
           - { python: "3.11", targets: test-faults }
           - { python: "3.11", targets: test-peers }
           - { python: "3.11", targets: mutations test-newest }
+          - { python: "3.11", targets: test-pythons }
     steps:
       - uses: actions/checkout@v7
         with:
@@ -37,6 +38,8 @@ jobs:
         with:
           python: ${{ matrix.python }}
       - run: .ci/run ${{ matrix.targets }}
+        env:
+          PYTHONS: 3.14t # The matrix has the other versions.
 
   macos:
     name: macOS
