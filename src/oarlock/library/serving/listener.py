@@ -17,6 +17,7 @@ from oarlock.errors import DECODE_ERRORS, Busy, RequestError, RequestTimeout, Us
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.host.descriptors import is_in_reserve, open_files_max, raise_limit
 from oarlock.host.forks import keep_from_children
+from oarlock.host.listening import open_port
 from oarlock.library.access import Access
 from oarlock.library.backups import read_backup
 from oarlock.library.config_files import Credentials
@@ -144,10 +145,9 @@ class RemoteService(Service):
             context = server_context(self._settings.serve_tls)
             factory = acceptor = Acceptor(context, self.protocol, GREETING_SECONDS, _rejection)
             parts.push_async_callback(acceptor.close)
-        with suppress(ImportError):  # Windows has no limit
-            raise_limit()
+        raise_limit()
         try:
-            server = await self._loop.create_server(factory, address.host, address.port, backlog=_BACKLOG)
+            server = await open_port(factory, address.host, address.port, backlog=_BACKLOG)
         except OSError as error:
             raise UsageError(f"serve: cannot listen on {address}: {listen_problem(error)}") from None
         parts.push_async_callback(stop_listening, [server])
