@@ -9,7 +9,7 @@ happens that could violate it, so the cost does not depend on the length of the 
   are the terms of the previous entries. By induction, the logs are equal up to there. This is checked for
   every entry that a member writes to disk.
 - **Leader completeness**: a new leader's log, or the removed part before it, has everything that was
-  committed in earlier terms.
+  committed in earlier terms. A member that adopts a commit can follow no leader that may lack it.
 - **State machine safety**: all members commit and apply the same entry at the same index, in order and once.
   At equal indexes their states are equal, whether they come from entries or from a snapshot.
 - **Durability**: a committed entry is on the disks of a quorum at that moment, and is never truncated
@@ -91,6 +91,8 @@ class Observer:
         """All committed entries, beginning with index 1."""
         self.commit_terms: list[Term] = [entry.term for entry in entries]
         """The term in which each entry was committed."""
+        self.earliest_commit_terms: dict[Index, Term] = {}
+        """The earliest term in which any member has committed each entry. A deposed leader may lower it."""
         self.configurations: list[tuple[Index, Configuration]] = [
             (entry.index, decode_configuration(entry.data)) for entry in entries
         ]
@@ -174,6 +176,21 @@ class Observer:
                     )
             else:
                 self._extend(raft, entry, configuration)
+            earliest = self.earliest_commit_terms.get(index, raft.term)
+            self.earliest_commit_terms[index] = min(earliest, raft.term)
+
+    def adopted(self, raft: Raft) -> None:
+        """Check a member that has adopted a peer's commit, before `committing` is told of it.
+
+        Only the leaders from the term of a commit on are sure to have the entry (Figure 8). A member that
+        stays in an earlier term could follow a leader that replaces it.
+        """
+        earliest = self.earliest_commit_terms.get(raft.commit_index, 0)
+        if raft.term < earliest:
+            raise Violation(
+                f"leader completeness: {raft.id} commits entry {raft.commit_index} in term {raft.term}, "
+                f"but only the leaders from term {earliest} on must have it"
+            )
 
     def _check_covered(self, raft: Raft, index: Index, term: Term) -> None:
         if index > len(self.history) or self.history[index - 1].term != term:

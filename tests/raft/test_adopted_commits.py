@@ -6,6 +6,7 @@ import pytest
 
 from oarlock.raft.log import RaftLog
 from oarlock.raft.messages import AppendEntries
+from oarlock.raft.raft import Raft
 from oarlock.raft.roles import Role
 from oarlock.raft.types import Entry
 from tests.raft.alone import established, sent
@@ -69,15 +70,23 @@ class AdoptingStorm(Storm):
         self._later(self._in(self.RATE), self._tell_commit)
 
     def _tell_commit(self) -> None:
+        adopter = self._anyone()
         if (raft := self._anyone().raft) is not None:
-            commit = (raft.commit_index, raft.log.term_at(raft.commit_index), raft.term)
+            index = raft.commit_index
+            if adopter.raft is not None and self.rng.random() < 0.5:
+                # A member that has missed an election only shares an earlier entry with the others.
+                index = max(min(index, adopter.raft.commit_index + 1), raft.log.base_index)
+            commit = (index, raft.log.term_at(index), raft.term)
             delay = self.rng.choice((0.0, self.rng.uniform(0.0, 2.0)))
-            self._later(self.cluster.now + delay, self._adopt, self._anyone(), commit)
+            self._later(self.cluster.now + delay, self._adopt, adopter, commit)
         self._later(self._in(self.RATE), self._tell_commit)
 
     def _adopt(self, member: Member, commit: tuple[int, int, int]) -> None:
-        if member.raft is not None:
-            member.raft.adopt_commit(*commit)
+        if (raft := member.raft) is not None:
+            before = raft.commit_index
+            raft.adopt_commit(*commit)
+            if raft.commit_index > before:
+                self.cluster.observer.adopted(raft)
             member.touched()
 
 
@@ -93,14 +102,48 @@ def test_random_adoptions_violate_no_property() -> None:
             pytest.fail(f"seed {seed}: {type(error).__name__}: {error}")
 
 
+WITHOUT_THE_TERM = Mutation(
+    "adopted_without_the_term",
+    "3.5: logs are equal up to an entry only if it has the same index and term",
+    RaftLog.shared_with,
+    "self.term_at(index) == term",
+    "True",
+    profile="figure_8",
+)
+WITHOUT_THE_CHECK = Mutation(
+    "adopted_without_checking_known_in",
+    "3.6.2: a follower, too, has to leave a term whose leader may lack the entry",
+    Raft.adopt_commit,
+    " or known_in > self.term",
+    "",
+    profile="leases",
+)
+WITHOUT_THE_ADVANCE = Mutation(
+    "adopted_without_advancing_the_term",
+    "3.6.2: stepping down is not enough, because the leader of an earlier term may lack the entry",
+    Raft.adopt_commit,
+    "max(self.term, known_in)",
+    "self.term",
+    profile="leases",
+)
+
+
 @pytest.mark.mutations
-def test_the_schedules_detect_an_adoption_that_ignores_the_term() -> None:
-    mutation = Mutation(
-        "adopted_without_the_term",
-        "3.5: logs are equal up to an entry only if it has the same index and term",
-        RaftLog.shared_with,
-        "self.term_at(index) == term",
-        "True",
-    )
-    with broken(mutation), pytest.raises(Violation, match="state machine safety"):
-        run_schedule(0, profile="figure_8", storm_class=AdoptingStorm)
+@pytest.mark.parametrize(
+    ("mutation", "violated"),
+    [
+        pytest.param(mutation, violated, id=mutation.name)
+        for mutation, violated in (
+            (WITHOUT_THE_TERM, "state machine safety"),
+            (WITHOUT_THE_CHECK, "leader completeness"),
+            (WITHOUT_THE_ADVANCE, "leader completeness"),
+        )
+    ],
+)
+def test_the_schedules_detect_a_broken_adoption(mutation: Mutation, violated: str) -> None:
+    def run_schedules() -> None:
+        for seed in range(mutation.seeds):
+            run_schedule(seed, profile=mutation.profile, storm_class=AdoptingStorm)
+
+    with broken(mutation), pytest.raises(Violation, match=violated):
+        run_schedules()
