@@ -363,6 +363,8 @@ class OutcomeUnknown(RequestError):
 
     _code = "outcome_unknown"
     outcome_unknown = True
+    _losses = 1
+    """As for `Busy`. It is 0 if the member has said that it stops, so that the command has not ended it."""
 
 
 class CommandFailed(RequestError):

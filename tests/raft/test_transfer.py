@@ -9,7 +9,14 @@ from typing import Any
 import pytest
 
 from oarlock.errors import ChangeReason, ChangeRefused, NotLeader
-from oarlock.raft.messages import AppendEntries, AppendEntriesReply, Propose, ProposeReply, TimeoutNow
+from oarlock.raft.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    Propose,
+    ProposeReply,
+    RequestVote,
+    TimeoutNow,
+)
 from oarlock.raft.progress import ProgressState
 from oarlock.raft.raft import Raft
 from oarlock.raft.roles import Role
@@ -316,3 +323,22 @@ def test_a_member_does_not_stand_while_its_disk_hangs() -> None:
     raft.stored(ready.number)
     raft.timeout(raft.deadline)
     assert raft.role is Role.PRE_CANDIDATE
+
+
+@pytest.mark.parametrize("is_transfer", [True, False])
+@pytest.mark.parametrize("known_term", [1, 2], ids=["first news of the term", "later news"])
+def test_a_voter_knows_which_term_has_ended_with_a_transfer(is_transfer: bool, known_term: int) -> None:
+    raft = core(term=known_term)
+    request = RequestVote(term=2, sender=2, to=1, last_log_index=1, last_log_term=1, transfer=is_transfer)
+    raft.step(request, 10.0)
+    assert raft.term == 2
+    assert [raft.ended_with_transfer(term) for term in (0, 1, 2)] == [False, is_transfer, False]
+
+
+def test_the_target_knows_of_its_transfer_and_takes_no_later_election_for_one() -> None:
+    raft = core()
+    raft.step(TimeoutNow(1, 2, 1), raft.now)
+    raft.become_pre_candidate()
+    raft.become_candidate()
+    assert raft.term == 3
+    assert [raft.ended_with_transfer(term) for term in (1, 2)] == [True, False]

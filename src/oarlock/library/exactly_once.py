@@ -102,9 +102,10 @@ class Attempts:
                 self.maybe_applied |= error.outcome_unknown
                 in_transit = error.code == "slow_link"
                 why = why if in_transit else error._why or why
-            except OutcomeUnknown:
+            except OutcomeUnknown as error:
                 self.maybe_applied = True
-                await self._pause_after_losses(1, clock)
+                if error._losses:
+                    await self._pause_after_losses(error._losses, clock)
             except (Stopped, SessionExpired, UsageError, WrongVersion) as error:
                 self._account_for_earlier_attempts(error)
                 raise

@@ -2,6 +2,9 @@
 
 A command can end the process that runs it, and would then end one leader after the other. Its caller cannot
 tell whose command it was, so it keeps trying until its timeout, but ever more slowly.
+
+Later commands overtake one that pauses. So a leadership transfer and the clean stop of a client's member do
+not count as losses. Whoever is in doubt about the cause counts one.
 """
 
 from __future__ import annotations

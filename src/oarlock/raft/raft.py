@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 import random as random_module
+from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
@@ -73,6 +74,8 @@ from oarlock.raft.types import (
 )
 
 _ANY_ROLE = (RequestVote, PreVote, PreVoteReply, ProposeReply, ChangeMembershipReply, SnapshotPermitReply)
+_TRANSFERS_KEPT = 8
+"""The driver asks about a transfer when it applies the first entry of a later term, so few are needed."""
 
 
 class Raft:
@@ -163,6 +166,8 @@ class Raft:
         """When the commands that this member forwards to the leader have been slow to arrive."""
         self.handed_over_at = -math.inf
         """When this member last began a leadership transfer because its commits were slow."""
+        self._transfers: deque[Term] = deque(maxlen=_TRANSFERS_KEPT)
+        """The latest terms that are known to have begun with a leadership transfer."""
         self.follows_priorities = True
         """Whether a leader starts the transfer to a member with a higher priority. A driver that has to
         prepare for transfers turns this off, and calls `transfer.preferred_leader` itself."""
@@ -266,6 +271,13 @@ class Raft:
         """Whether this member may campaign: it is a voter, or a voter with an uncommitted removal (4.2.2)."""
         return self.configuration.is_voter(self.id) or self.committed_configuration.is_voter(self.id)
 
+    def ended_with_transfer(self, term: Term) -> bool:
+        """Whether the leader of a recent term is known to have transferred its leadership.
+
+        Only the target and the voters that it has reached know that, and only until they restart.
+        """
+        return term + 1 in self._transfers
+
     # ---- Input from the driver
 
     def step(self, message: Message, now: float) -> None:
@@ -300,6 +312,8 @@ class Raft:
             case RequestVote() if pre_vote.lease_forbids_vote(self, message):
                 votes.reject(self, message, Reason.LEASE_HELD)
             case RequestVote():
+                if message.transfer:
+                    self._transfers.append(message.term)
                 votes.request_vote(self, message)
             case PreVote():
                 pre_vote.handle_request(self, message)
@@ -641,6 +655,8 @@ class Raft:
         """
         reason = Reason.TRANSFER_TARGET if transfer else Reason.PRE_VOTE_WON
         self._start_election(reason, partial(RequestVote, transfer=transfer))
+        if transfer:
+            self._transfers.append(self.term)
 
     def _start_election(self, reason: Reason, make_request: Callable[..., RequestVote]) -> None:
         """Increment the term, vote for this member, restart the timer, and request the other votes (3.4)."""

@@ -16,7 +16,7 @@ it is safe to send it again. The outcome of a proposal is unknown if the caller 
 was sent. The outcome is also unknown if this member installs a snapshot that may include the proposal.
 
 A proposal that is lost for the second time waits before it is sent again, and later ones pass it: see
-`oarlock.machine.lost_commands`.
+`oarlock.machine.lost_commands`. A leadership transfer does not count as a loss.
 
 Consecutive proposals with the same timeout form a group (a *bundle*), which grows until it is sent or reaches
 the batch size limit. All proposals in a group are queued, sent and completed together, which saves
@@ -105,7 +105,7 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
     batch: int = 0
     """The number of the last `Propose` that carried these proposals; 0 if they were appended locally."""
     losses: int = 0
-    """How often they were lost with a leader."""
+    """How often they were lost with a leader that is not known to have transferred its leadership."""
     resumes_at: float = math.inf
     """When they are queued again, if they pause after a loss."""
 
@@ -137,6 +137,7 @@ class Proposals:
         keeps_order: whether the commands are a program's own. They then wait for those of an earlier term,
             which may have to be sent again, and pause if they are lost repeatedly.
         is_left_to_caller: returns whether a request that was lost so often fails, for its session to repeat.
+        ended_with_transfer: returns whether the leader of a term is known to have transferred its leadership.
         explain: returns why proposals time out, or "".
         wake: called when proposals are queued after a pause.
     """
@@ -153,11 +154,13 @@ class Proposals:
         on_overdue: Callable[[Any, Term], None] = lambda request, term: None,
         keeps_order: bool = False,
         is_left_to_caller: Callable[[Any, int], bool] = lambda request, losses: False,
+        ended_with_transfer: Callable[[Term], bool] = lambda term: False,
         explain: Callable[[], str] = lambda: "",
         wake: Callable[[], None] = lambda: None,
     ) -> None:
         self._is_left_to_caller, self._explain, self._wake = is_left_to_caller, explain, wake
         self._keeps_order = keeps_order
+        self._ended_with_transfer = ended_with_transfer
         self._ordered_in: Term = 0
         self._grace = grace
         self._on_overdue = on_overdue
@@ -398,7 +401,12 @@ class Proposals:
         handed_back: list[tuple[bytes, int]] = []
         for tag in sorted(lost, reverse=True):  # the rest of a split bundle comes last in `_waiting`
             bundle = self._waiting[tag]
-            bundle.sent_in, bundle.losses = _QUEUED, bundle.losses + 1
+            sent_in, bundle.sent_in = bundle.sent_in, _QUEUED
+            if self._ended_with_transfer(sent_in):
+                # No command has ended that leader, and a pause would let later commands overtake these.
+                self.queued.appendleft(tag)
+                continue
+            bundle.losses += 1
             for part in reversed(self._split_by_fate(bundle)):
                 if self._is_left_to_caller(part.requests[0], part.losses):
                     handed_back.append((part.tag(0), part.losses))

@@ -200,6 +200,7 @@ class Runtime:
             on_overdue=lambda request, term: self.on_overdue(request, term),
             keeps_order=abilities.gate is not None,
             is_left_to_caller=lambda request, losses: self.is_left_to_caller(request, losses),
+            ended_with_transfer=lambda term: self.raft.ended_with_transfer(term),
             explain=lambda: self.explain_timeout() or self.explain_wait(),
             wake=self._wake,
         )

@@ -23,6 +23,7 @@ from oarlock.errors import (
     Busy,
     OarlockError,
     ResultTooLarge,
+    Stopped,
     UsageError,
     WireError,
     with_code,
@@ -227,6 +228,18 @@ class Connection(asyncio.Protocol):
         self._end()
         self.transport.close()
         self._loop.call_later(_FAREWELL_SECONDS, self.transport.abort)
+
+    def stop(self) -> None:
+        """Answer the commands in flight with `Stopped`, and begin to close the connection."""
+        if self.writable.is_set():
+            failure = Failure.of(Stopped("the replica is stopping", outcome_unknown=True))
+            for pending in self._pending.values():
+                is_answered = pending.task is not None and pending.task.done()
+                if pending.is_command and not is_answered:
+                    self._output += self._failure_frame(pending.number, failure)
+            self._flush()
+        self._end()
+        self.transport.close()
 
     def abort(self) -> None:
         self._end()

@@ -140,7 +140,9 @@ class RemoteService(Service):
         """Open the port, and add the cleanup callbacks to `parts`. Raises `UsageError`."""
         address = self._settings.serve
         factory: Callable[[], asyncio.Protocol] = self.protocol
-        parts.callback(self.close)
+        parts.push_async_callback(self._stop)
+        # A command may have caused a failure. Its client has to count a loss, so it must not get `Stopped`.
+        self.frontend.runtime.failed.add_done_callback(lambda _: self.close())
         if address.tls:
             context = server_context(self._settings.serve_tls)
             factory = acceptor = Acceptor(context, self.protocol, GREETING_SECONDS, _rejection)
@@ -153,6 +155,18 @@ class RemoteService(Service):
         parts.push_async_callback(stop_listening, [server])
         for each in server.sockets:
             keep_from_children(each)
+
+    async def _stop(self) -> None:
+        """Tell the clients that this member stops. Otherwise, they would take that for a crash, and pause."""
+        connections = [*self.connections]
+        try:
+            for connection in connections:
+                connection.stop()
+            await asyncio.sleep(0)  # uvloop only writes at the end of an iteration.
+        finally:
+            for connection in connections:
+                connection.abort()
+            self.close()
 
     def close(self) -> None:
         for connection in [*self._greeting, *self.connections]:

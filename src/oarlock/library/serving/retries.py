@@ -9,7 +9,8 @@ The first attempt may also be waiting behind slow commands, which looks no diffe
 retry takes its turn, and its caller gets the outcome of whichever attempt is applied first.
 
 A member sends a first attempt to the next leader if it is lost with its leader, which keeps the order. Any
-further loss goes back to the session, which pauses: see `oarlock.machine.lost_commands`.
+further loss goes back to the session, which pauses: see `oarlock.machine.lost_commands`. After a leadership
+transfer, the member sends every attempt again, including a retry.
 """
 
 from __future__ import annotations

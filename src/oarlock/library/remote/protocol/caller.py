@@ -209,7 +209,7 @@ class Caller(ABC, Generic[C, S]):
         elif not connection.is_closed:
             raise self._on_timeout(connection, request, timeout, repeat)
         if not repeat:
-            raise OutcomeUnknown("the connection to the member ended before it responded")
+            raise _interrupted(connection.conversation)
 
     def _on_failure(self, connection: C, request: Request, failure: Failure, view: View) -> bool:
         """Raise the member's exception, unless a retry may do better. Return whether it may have acted."""
@@ -221,6 +221,8 @@ class Caller(ABC, Generic[C, S]):
         try:
             if not (self.has_other_members and isinstance(error, Stopped)):
                 raise error
+            # Leaving ends the connection, so the other requests on it may never see their own answers.
+            connection.conversation.has_stopped = True
             self._leave(connection, request, error)
             return True
         finally:
@@ -354,3 +356,11 @@ class Caller(ABC, Generic[C, S]):
     def outage(self) -> str:
         """Return why a member that is connected logs no command."""
         return "there is no leader, or it is busy with earlier commands"
+
+
+def _interrupted(conversation: Conversation) -> OutcomeUnknown:
+    """Return the error for a request whose connection has ended before its response."""
+    error = OutcomeUnknown("the connection to the member ended before it responded")
+    if conversation.has_stopped:
+        error._losses = 0
+    return error

@@ -43,12 +43,14 @@ class Conversation:
         calls: How many requests are pending, apart from long polls.
         schema_checksum: The `interface` in the member's latest heartbeat, or else its `schema`.
         schema: The schema of the member's class, once it was fetched because it differs from the client's.
+        has_stopped: Whether the member has answered a request with `Stopped`.
     """
 
     def __init__(self, now: float, decode: Callable[[bytes], object] = decode_response) -> None:
         self.received_at = now
         self.calls = self.schema_checksum = 0
         self.schema: ClassSchema | None = None
+        self.has_stopped = False
         self._decode = decode
         self._frames = FrameReader()
         self._number = 0
