@@ -1,4 +1,4 @@
-"""A docstring begins with a summary line (PEP 257), because editors show that line alone."""
+"""A docstring begins with a summary line (PEP 257), and that of a large package is a complete map."""
 
 from __future__ import annotations
 
@@ -29,3 +29,12 @@ def docstrings(package: str) -> Iterator[tuple[str, str]]:
 def test_the_first_line_of_a_docstring_stands_alone(package: str) -> None:
     wrapped = [where for where, text in docstrings(package) if "\n" in text.partition("\n\n")[0]]
     assert not wrapped, "the summary has to fit on one line, with a blank line after it"
+
+
+@pytest.mark.parametrize("package", ["library", "runtime", "sqlite"])
+def test_the_docstring_of_a_large_package_names_each_module(package: str) -> None:
+    directory = SOURCE / package
+    modules = {path.stem for path in directory.glob("*.py")} - {"__init__"}
+    modules |= {path.parent.name for path in directory.glob("*/__init__.py")}
+    text = ast.get_docstring(ast.parse((directory / "__init__.py").read_text()))
+    assert sorted(module for module in modules if f"`{module}`" not in text) == []

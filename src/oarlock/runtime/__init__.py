@@ -1,11 +1,26 @@
 """Runs one consensus core on asyncio, together with its storage, transport and state machine.
 
-`Runtime` is the entry point, and `oarlock.Replica` builds on it. `ready_loop` processes each `Ready` from the
-Raft core, and `applier` applies committed entries to the state machine. `proposals`, `reads` and `changes`
-track pending requests. `recovery` loads the stored state, `snapshot_writer` writes snapshots, and
-`snapshot_fetcher` downloads them from peers. `status` and `cluster_events` provide diagnostics.
-`consistency_checks` compares the members' data, using the messages of `out_of_band`, which bypass the Raft
-log. `ports` defines the interfaces to storage and transport, and `abilities` lists what a state machine
-offers beyond `Machine`. On a database, `sequencer` has the leader run calls in a `command_thread` before they
-are logged, and `drain` and `last_snapshot` prepare a stopping member's next start.
+Begin with `runtime`, the entry point on which `oarlock.Replica` builds, and with `ready_loop`, which
+processes each `Ready` from the Raft core. The other modules, by their job:
+
+- **Interfaces.** `ports` describes the storage and the transport, `abilities` what a state machine offers
+  beyond `Machine`, and `settings` a member's limits.
+- **Requests.** `proposals`, `reads` and `changes` track those that are pending. `gathering` batches commands,
+  `deadlines` expires requests, and `conditions` waits for a state of the core.
+- **Applying.** `applier` applies committed entries, as far as `gate` allows. `apply_pace` derives limits from
+  their cost, and `apply_lag` tells the leader which followers have a backlog.
+- **Commands on a database.** `sequencer` has the leader run calls in a `command_thread` before they are
+  logged, and `command_watch` reports or ends a slow one.
+- **Snapshots.** `snapshot_writer` writes them, `snapshot_fetcher` downloads them, `snapshot_serving` tracks
+  those that peers fetch, and `pacing` throttles that work.
+- **Starts and stops.** `recovery` loads the stored state, and `startup` names the steps that follow. On a
+  database, `drain` and `last_snapshot` prepare a stopping member's next start.
+- **Leadership.** `handovers` gives it up once `leader_jobs` has stopped the application's work. `pauses`
+  notices this member's pauses, and `failure_detector` reports paused processes to the core.
+- **Membership.** `addresses` keeps the transport's peers current, and `own_entry` this member's entry in the
+  configuration. `replacement` rejoins after a loss of data, and `leaving` removes this member.
+- **Comparing data.** `consistency_checks` compares the members, and `divergence` decides which ones differ.
+  They use `out_of_band` messages, which bypass the log, and to which `peer_messages` adds types.
+- **Diagnostics.** `reporter` assembles the `status`. `metrics`, `cluster_events` and `leader_changes` record
+  what has happened.
 """

@@ -1,12 +1,20 @@
 """`SqliteMachine`: a state machine whose state is a SQLite database.
 
 Reading order: `machine` (the application's API), `backend` (what the dispatcher calls), `store` (where the
-database lies), `working_copy` (transactions), `connection` (statements and their errors) and `rules` (which
-SQL is refused). The leader runs each of its `calls` in a transaction of `drafts`, `writer` notes the
-statements in a `recording`, and `statement_log` replays them on every member. `volatile`, `savepoints`,
-`full_text` and `returned_rows` make SQL's features replay alike.
+database lies), `working_copy` (transactions), `connection` (statements and their errors), `statements` (what
+a statement does) and `rules` (which SQL is refused). The other modules, by their job:
 
-`capture` copies the database for snapshots, and `checksums` reads such a copy. `keeper` and `kept_copy` keep
-the database across a clean stop. `schema` notices an edited schema, and `upgrade_checksums` an edited
-upgrade. `plain` imports and exports files. The other modules are helpers for these.
+- **Commands.** The leader runs each of its `calls` in a transaction of `drafts`, and `writer` notes the
+  statements in a `recording`, or a large one in a `spool`. `epilogues`, `deferred_keys` and `written_tables`
+  end a command. `statement_log` replays it on every member.
+- **Equal replays.** `volatile`, `clock_guards`, `savepoints`, `full_text` and `returned_rows` make SQL's
+  features give the same rows on all members.
+- **Reading beside commands.** `pin` keeps one state for a slow query, `capture` copies it for a snapshot, and
+  `checksums` reads such a copy.
+- **Upgrades.** `migrations` keeps the tables sound. `schema` notices an edited schema, which `table_facts`
+  describes, and `upgrade_checksums` notices an edited upgrade.
+- **Stops and starts.** `keeper` and `kept_copy` keep the database across a clean stop, and `file_check`
+  verifies it afterwards.
+- **The file.** `space` and `rebuild` give free pages back, `damage` and `write_back` notice errors of the
+  disk, and `resources` closes and deletes. `plain` imports and exports ordinary SQLite files.
 """
