@@ -443,7 +443,7 @@ EXTENSIONS = (
         "lease_forgotten_in_restart",
         "6.4.1: a voter that has just started may have granted a lease",
         ElectionTimer.__init__,
-        "now + config.election_timeout if config.lease_reads else -math.inf",
+        "self._end_of_lease(now) if config.lease_reads else -math.inf",
         "-math.inf",
         profile="leases",
     ),

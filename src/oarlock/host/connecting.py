@@ -76,7 +76,7 @@ async def _connect(address: AddressInfo, seconds: float | None) -> socket.socket
     """Return the socket once it is connected, or the error."""
     family, kind, protocol, _, place = address
     try:
-        raw = socket_towards(family, kind, protocol, str(place[0]))
+        raw = socket_towards(family, kind, protocol, place)
         try:
             raw.setblocking(False)
             async with asyncio.timeout(seconds):

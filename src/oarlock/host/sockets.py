@@ -8,6 +8,7 @@ import socket
 import struct
 import sys
 from contextlib import suppress
+from typing import Any
 
 _SIO_TCP_INITIAL_RTO = 0x98000011
 _NO_SYN_RETRANSMISSIONS = struct.pack("HBx", 0xFFFF, 0xFE)
@@ -35,12 +36,12 @@ class ProactorSocket(socket.socket):
             super().shutdown(how)
 
 
-def socket_towards(family: int, kind: int, protocol: int, host: str) -> socket.socket:
-    """Return a new socket with which to connect to an IP address."""
+def socket_towards(family: int, kind: int, protocol: int, place: tuple[Any, ...]) -> socket.socket:
+    """Return a new socket with which to connect to an address from `getaddrinfo`."""
     if sys.platform == "win32":
         # Windows' `getaddrinfo` names no protocol, without which asyncio leaves Nagle's algorithm on.
         raw = ProactorSocket(family, kind, socket.IPPROTO_TCP)
-        if host == "::1" or host.startswith("127."):
+        if place[0] == "::1" or place[0].startswith("127."):
             _believe_refusals(raw)
         return raw
     return socket.socket(family, kind, protocol)
@@ -70,6 +71,8 @@ def with_errno(error: OSError) -> OSError:
 
 def describe_errno(number: int) -> str:
     """Do the same as `os.strerror`, which lacks the errors of sockets on Windows."""
+    if number == errno.ECONNREFUSED:
+        return "Connection refused"  # Windows needs a dozen words for the most frequent error.
     if sys.platform == "win32" and number in _WINSOCK_ERRORS:
         import ctypes
 
