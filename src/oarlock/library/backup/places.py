@@ -212,7 +212,10 @@ class _Url:
                 return [each.rpartition("/")[2] for each in paths]
         if self._has_buckets:  # A mistyped bucket must not look empty.
             with suppress(PermissionError):  # The key may be limited to its prefix.
-                self._system.info(self._root.partition("/")[0])
+                if self._is_s3fs:
+                    s3.check_bucket(self._system, self._root)
+                else:
+                    self._system.info(self._root.partition("/")[0])
         return []
 
     def size(self, name: str) -> int:

@@ -51,6 +51,18 @@ def adapt(system: Any) -> None:
     system.config_kwargs = defaults | system.config_kwargs
 
 
+def check_bucket(system: Any, path: str) -> None:
+    """Raise `FileNotFoundError` unless the bucket of a path exists.
+
+    Some versions of s3fs, such as 2025.9, raise that from `info` for an empty bucket, too.
+    """
+    bucket = system.split_path(path)[0]
+    try:
+        system.call_s3("head_bucket", Bucket=bucket)
+    except FileNotFoundError:
+        raise FileNotFoundError(f"there is no bucket {bucket}: correct its name, or create it") from None
+
+
 def disconnect(system: Any) -> None:
     """Make the running request of an instance fail, and all later ones. This does not block."""
 
