@@ -3,12 +3,13 @@
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 
 import pytest
 
 import oarlock
-from oarlock.library.shared import access
+from oarlock.library.shared import access, waiting_room
 from tests.library.fleet import Counter, fleet_in
 from tests.polling import PATIENCE, eventually, until
 from tests.shared_member import has_ended
@@ -26,6 +27,78 @@ backups = oarlock.Backups("share/backups")
 Replica(Counter(), name="a", data_dir="a", initial_cluster="a={url}", shared=True, backups=backups).start()
 app = print
 """
+PROGRAM = """
+import asyncio, os, sys, oarlock
+from oarlock.library.backup import places
+from oarlock.library.shared import access
+
+class Notes(oarlock.SqliteMachine):
+    schema = "create table notes (text)"
+
+# Like a key for S3, this variable decides whether the backups can be listed, and is not among the settings.
+places._Directory.names = lambda self: os.listdir(os.environ["KEY"])
+
+async def main():
+    access.QUIET_SECONDS = 0.1
+    backups = oarlock.Backups("backups")
+    replica = oarlock.Replica(
+        Notes(), name="a", data_dir="a", initial_cluster="a={url}", shared=True, backups=backups
+    )
+
+    async def start():
+        await replica.start()
+        print("has started", flush=True)
+
+    while line := (await asyncio.to_thread(sys.stdin.readline)).strip():
+        if line == "wait":
+            starting = asyncio.create_task(start())
+        elif line == "leave":
+            starting.cancel()
+            await asyncio.wait([starting])
+            print("has left", flush=True)
+        else:
+            os.environ["KEY"] = line.removeprefix("KEY=")
+
+if __name__ == "__main__":
+    asyncio.run(main())
+"""
+SOON = waiting_room.SUCCESSOR_SECONDS / 2
+
+
+class Program:
+    """A worker in a process of its own, which follows the lines that it is sent."""
+
+    def __init__(self, directory, key, log):
+        self._log = log
+        with log.open("w") as output:
+            self.process = subprocess.Popen(
+                [sys.executable, "program.py"],
+                cwd=directory,
+                env=os.environ | {"KEY": key},
+                stdin=subprocess.PIPE,
+                stdout=output,
+                stderr=output,
+                bufsize=0,
+            )
+
+    @property
+    def output(self):
+        return self._log.read_text()
+
+    def send(self, line):
+        self.process.stdin.write(f"{line}\n".encode())
+
+    async def wait_and_leave(self):
+        before = len(self.output)
+        self.send("wait")
+        await until(lambda: "waits for the shared member" in self.output[before:])
+        self.send("leave")
+        await until(lambda: "has left" in self.output[before:])
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+        self.process.stdin.close()
 
 
 @pytest.fixture
@@ -34,6 +107,22 @@ async def fleet(tmp_path, monkeypatch):
     async with fleet_in(tmp_path) as fleet:
         yield fleet
     await eventually(lambda: has_ended(tmp_path / "a"))
+
+
+@pytest.fixture
+def programs(fleet, tmp_path):
+    """Starts a `Program` with a key. The key "right" works."""
+    (tmp_path / "program.py").write_text(PROGRAM.format(url=fleet.url("a")))
+    (tmp_path / "right").mkdir()
+    started = []
+
+    def start(key):
+        started.append(Program(tmp_path, key, tmp_path / f"{len(started)}.log"))
+        return started[-1]
+
+    yield start
+    for each in started:
+        each.kill()
 
 
 def worker_of(fleet, location):
@@ -45,13 +134,45 @@ async def leave(starting):
     await asyncio.wait([starting])
 
 
-async def test_a_waiting_member_says_why_and_ends_with_its_last_worker(fleet, caplog):
-    first, last = (asyncio.create_task(worker_of(fleet, "mistyped/backups").start()) for _ in range(2))
-    await until(lambda: caplog.text.count("mistyped/backups: cannot list the backups") == 2)
-    await leave(first)
+async def test_a_waiting_member_says_why_and_ends_with_its_last_worker(fleet, programs):
+    first, last = programs("wrong"), programs("wrong")
+    for each in (first, last):
+        each.send("wait")
+    await until(lambda: all("cannot list the backups" in each.output for each in (first, last)))
+    first.kill()
     assert not await has_ended(fleet.directory / "a")
-    await leave(last)
-    await eventually(lambda: has_ended(fleet.directory / "a"))
+    last.kill()
+    await eventually(lambda: has_ended(fleet.directory / "a"), SOON)
+
+
+async def test_a_start_outlasts_the_attempts_of_a_worker(fleet, programs):
+    worker = programs("late")
+    for _ in range(3):
+        await worker.wait_and_leave()
+        await asyncio.sleep(0.3)  # The member has to notice that nobody waits.
+    (fleet.directory / "late").mkdir()
+    worker.send("wait")
+    await until(lambda: "has started" in worker.output)
+    assert "gives up its start" not in worker.output
+
+
+@pytest.mark.parametrize("former", ["is reaped", "is a zombie", "ends later", "is the same process"])
+async def test_a_restart_that_corrects_only_an_environment_variable_gets_a_new_member(programs, former):
+    wrong = corrected = programs("wrong")
+    await wrong.wait_and_leave()
+    if former == "is the same process":
+        wrong.send("KEY=right")
+    else:
+        if former != "ends later":
+            wrong.process.kill()
+        if former == "is reaped":
+            wrong.process.wait()
+        corrected = programs("right")
+    corrected.send("wait")
+    if former == "ends later":
+        await until(lambda: "cannot list the backups" in corrected.output)
+        wrong.kill()
+    await until(lambda: "has started" in corrected.output, SOON)
 
 
 async def test_a_corrected_worker_gets_its_own_member_once_the_others_have_left(fleet, caplog):

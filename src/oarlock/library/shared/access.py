@@ -41,6 +41,7 @@ from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.shared.loop_channel import LoopChannel
 from oarlock.library.shared.messages import (
     Hello,
+    Process,
     Start,
     Starting,
     StatusUpdate,
@@ -104,7 +105,7 @@ class SharedLink(PooledLink):
         self._removals = removals
         self._directory = directory
         self._start = encode(replace(start, master=gunicorn_master()))
-        self._greeting = frame(0, start.greeting)
+        self._greeting = frame(0, replace(start.greeting, process=Process.current()))
         self._optional_greeting = frame(0, replace(start.greeting, files={}, optional=True))
         self._listener_check = ListenerCheck(
             start.greeting.settings.build, start.greeting.code, start.greeting.machine.module

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
+from typing import Annotated
 from zlib import crc32
 
 import msgspec
@@ -35,6 +37,18 @@ _ARGUMENTS = {
 """Maps the names of settings to the corresponding arguments of `Replica`, where the names differ."""
 
 
+class Process(msgspec.Struct, frozen=True):
+    """The process of a worker, at the time when it begins to connect."""
+
+    id: Annotated[int, msgspec.Meta(gt=0, lt=1 << 31)]
+    environment: int
+    """A checksum of its environment variables, which shows a change, but is too short to reveal them."""
+
+    @classmethod
+    def current(cls) -> Process:
+        return cls(os.getpid(), crc32(ascii(sorted(os.environ.copy().items())).encode()) & 0xFFFF)
+
+
 class Hello(msgspec.Struct, frozen=True):
     """A worker's handshake message: the state machine and the settings that it expects the member to have."""
 
@@ -51,6 +65,7 @@ class Hello(msgspec.Struct, frozen=True):
     optional: bool = False
     """Whether this is a worker's further connection. It keeps no member running, and gets no heartbeats."""
     knows_starting: bool = False  # compat-peer: 0.8, which cannot decode `Starting`
+    process: Process | None = None  # compat-peer: 0.9, whose workers name none
 
     @classmethod
     def of(cls, machine: TypeReference, assembly: Assembly, code: int = 0) -> Hello:

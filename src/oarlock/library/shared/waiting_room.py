@@ -1,7 +1,8 @@
 """`WaitingRoom`: holds the workers' connections while a shared member starts.
 
 A start can wait for ever, for example with a wrong key for the backups. So the member has to notice that its
-workers have left, or it would keep that key from the corrected program.
+workers have left, or it would keep that key from the corrected program. But a start that began again with
+each attempt of a worker might never end, so it goes on while a worker that has left may still come back.
 """
 
 from __future__ import annotations
@@ -13,18 +14,19 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import cast
 
 from oarlock.errors import DECODE_ERRORS, UsageError, WireError
 from oarlock.host.forks import keep_connection_from_children
 from oarlock.library.remote.messages import frame
 from oarlock.library.shared import service
-from oarlock.library.shared.messages import Hello, Start, Starting, decode_greeting
+from oarlock.library.shared.messages import Hello, Process, Start, Starting, decode_greeting
 from oarlock.wire.framing import FrameReader
 
 _POLL_SECONDS = 0.05
 SUCCESSOR_SECONDS = 60.0
-"""How long the member waits for gunicorn to replace workers that it has killed for their slow boot."""
+"""How long the member waits for a worker to try again, or for gunicorn to replace one that booted slowly."""
 
 
 class WaitingRoom:
@@ -35,6 +37,8 @@ class WaitingRoom:
         self._listener = listener
         self._loop = asyncio.get_running_loop()
         self._workers: list[_Worker] = []
+        self._departed: dict[int, Process] = {}
+        """The workers that have left, but whose processes still run, by their IDs."""
         self._needed_at = self._loop.time()
         self._expects_starter = True
 
@@ -71,17 +75,33 @@ class WaitingRoom:
                 self._expects_starter = False
 
     def _is_needed(self) -> bool:
-        self._workers = [each for each in self._workers if not each.transport.is_closing()]
+        self._follow_workers()
         now = self._loop.time()
-        if not all(each.mismatch for each in self._workers):
+        if any(each.needs_member for each in self._workers):
             self._needed_at = now
             return True
-        if self._workers:  # They start the next process, with their own settings.
+        if any(each.mismatch for each in self._workers):  # They start the next process, with their settings.
             return False
         if self._expects_starter:
             return now < self._needed_at + service.LINGER_SECONDS
-        # A restore or a replay that began again with each of gunicorn's workers might never end.
-        return _is_running(self._start.master) and now < self._needed_at + SUCCESSOR_SECONDS
+        expects_worker = bool(self._departed) or _is_running(self._start.master)
+        return expects_worker and now < self._needed_at + SUCCESSOR_SECONDS
+
+    def _follow_workers(self) -> None:
+        """Note who has come and gone, in the order of their arrival."""
+        is_awaited = False
+        for worker in self._workers:
+            if (process := worker.process) is not None:
+                if worker.is_stranger is None:
+                    known = {each.environment for each in self._departed.values()}
+                    worker.is_stranger = bool(known) and process.environment not in known and not is_awaited
+                if not worker.needs_member:
+                    self._departed.pop(process.id, None)  # Its process wants another member now.
+                elif worker.transport.is_closing():
+                    self._departed[process.id] = process
+            is_awaited |= worker.needs_member and not worker.transport.is_closing()
+        self._workers = [each for each in self._workers if not each.transport.is_closing()]
+        self._departed = {id_: each for id_, each in self._departed.items() if _is_running(id_)}
 
 
 class _Worker(asyncio.Protocol):
@@ -89,16 +109,26 @@ class _Worker(asyncio.Protocol):
 
     Attributes:
         mismatch: Why the member would refuse this worker, or "".
+        process: None until the greeting has arrived.
+        is_stranger: Whether it has come after all others had left, and with other environment variables,
+            such as a corrected key. None until that is known.
     """
 
     def __init__(self, member: Hello) -> None:
         self.transport: asyncio.Transport
         self.received = b""
         self.mismatch = ""
+        self.process: Process | None = None
+        self.is_stranger: bool | None = None
         self._member = member
         self._frames = FrameReader()
         self._listens = False
         self._told = ""
+
+    @property
+    def needs_member(self) -> bool:
+        """Whether the start has to go on for this worker's sake."""
+        return not (self.mismatch or self.is_stranger)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -109,7 +139,7 @@ class _Worker(asyncio.Protocol):
         try:
             for each in self._frames.feed(data):
                 greeting = decode_greeting(each.payload)
-                self._listens = greeting.knows_starting
+                self._listens, self.process = greeting.knows_starting, greeting.process
                 self._member.check(greeting)
         except (UsageError, WireError, *DECODE_ERRORS) as error:
             self.mismatch = str(error)
@@ -139,4 +169,6 @@ def _is_running(process: int | None) -> bool:
         os.kill(process, 0)
     except OSError as error:
         return isinstance(error, PermissionError)  # The master may be root's.
+    with suppress(OSError):  # Linux shows whether it has exited, and only waits to be reaped.
+        return not Path(f"/proc/{process}/stat").read_bytes().rpartition(b") ")[2].startswith(b"Z")
     return True
