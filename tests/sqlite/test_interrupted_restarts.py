@@ -22,6 +22,7 @@ import pytest
 
 import oarlock
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.consistency.same_code import SameCode
 from oarlock.library.member import snapshot_timing
 from oarlock.sqlite.kept_copy import MARKER
 from tests.polling import until
@@ -167,7 +168,7 @@ async def test_a_crash_at_each_step_of_an_installation(
     covered = min([await each.snapshot() for each in (a, b)])
     for each in (a, b):  # They then forget the entries that their snapshots cover.
         await each.close()
-    monkeypatch.setattr(CheckedMachine, "_read_same_code", lambda _: range(0))
+    monkeypatch.setattr(CheckedMachine, "_read_same_code", lambda _: SameCode())
     a, b = [await cluster.start(Bank, name, "abc", snapshots=policy) for name in "ab"]
     crashes = Crashes(tmp_path / "c", tmp_path / "images")
     earlier = shutil.copytree(tmp_path / "c/sqlite", tmp_path / "earlier")

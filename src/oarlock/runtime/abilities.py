@@ -5,13 +5,14 @@ No field has a default, so whoever wraps a state machine has to decide on each.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
 from oarlock.machine import Machine
 from oarlock.machine.backends.keeper import Keeper
 from oarlock.machine.execution.on_leader.executor import Executor, SenderGuard
+from oarlock.raft import Entry
 from oarlock.runtime.gate import Gate
 
 
@@ -40,14 +41,15 @@ class Abilities:
             time, and have to keep their order.
         database: None unless the leader runs the commands.
         can_restore: whether a snapshot can be loaded, which other code may have written.
-        same_code: limits the entries that followers get: see `oarlock.runtime.snapshot_writer`.
+        same_code: takes the log at the start, and returns the indexes that followers may get although a
+            snapshot covers them: see `oarlock.runtime.snapshot_writer`.
         unload: takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.
     """
 
     gate: Gate | None
     database: Database | None
     can_restore: bool
-    same_code: range | None
+    same_code: Callable[[Sequence[Entry]], range] | None
     unload: Callable[[], list[Any]] | None
 
     @classmethod

@@ -7,9 +7,9 @@ to write at the same time (5.1.2), so that snapshot writes never slow down the d
 Once a snapshot is durable, the member deletes the log entries that the snapshot covers. The most recent of
 those entries are kept, so that slightly lagging followers can catch up without the snapshot.
 
-A follower executes those entries with its own code, and so they are only safe while the code is unchanged. A
-state machine whose code can change has `Abilities.same_code`: the range of indexes that it had applied
-with its present code before this start. Other entries are not sent if a loaded snapshot covers them.
+A follower executes those entries with its own code, and so they are only safe while the code that they run is
+unchanged. A state machine whose code can change has `Abilities.same_code`, which returns the range of indexes
+for which that holds at this start. Other entries are not sent if a loaded snapshot covers them.
 
 If a snapshot cannot be written, because the disk is full or the user's code raises an exception, the member
 retries later, and the log grows until then. Any other failure of the disk stops the member.
@@ -95,7 +95,7 @@ class SnapshotWriter:
     log_storage: LogStorage
     policy: SnapshotPolicy
     newest: StoredSnapshot | None
-    same_code: range | None
+    same_code: Callable[[Sequence[Entry]], range] | None
     observations: RuntimeMetrics
 
     def __post_init__(self) -> None:
@@ -202,9 +202,9 @@ class SnapshotWriter:
             uncut = getattr(self.log_storage, "held_index", 0) or since
             applied = [len(entry.data) for entry in entries if uncut < entry.index <= applied_index]
             self._bytes += bytes_before + sum(applied)
-            if (same_code := self.same_code) is not None:
+            if self.same_code is not None:
                 # Without the first entry, an empty member gets a snapshot even after an undetected change.
-                covered = min(since, applied_index)
+                same_code, covered = self.same_code(entries), min(since, applied_index)
                 self._withhold(max(same_code.start - 1, 1) if covered in same_code else covered)
 
     def _withhold(self, index: Index) -> None:

@@ -26,6 +26,7 @@ from oarlock.library.consistency.checksum_files import (
 )
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
+from oarlock.library.consistency.same_code import SameCode
 from oarlock.library.large_captures import LargeCapture, LargeCaptures
 from oarlock.library.versions.code_identity import Code, survey_code
 from oarlock.library.versions.sender_checks import SenderChecks
@@ -144,7 +145,7 @@ class CheckedMachine:
             gate=self.gate,
             database=database,
             can_restore=adapter.can_restore,
-            same_code=self._read_same_code(),
+            same_code=self._read_same_code().indexes,
             unload=unload,
         )
 
@@ -426,24 +427,14 @@ class CheckedMachine:
                 "member has to apply its log from the beginning: give it a Machine in its initial state"
             )
 
-    def _read_same_code(self) -> range:
-        """Return the latest indexes that this member is known to have applied with its present code."""
+    def _read_same_code(self) -> SameCode:
         if self._data_dir is None:
-            return range(0)
+            return SameCode()
         try:
             recorded = read_checksums(self._data_dir / DIRECTORY, _owner(self._data_dir))
         except OSError:  # `open` reports it.
-            return range(0)
-        if not recorded.results:
-            return range(0)
-        # A gap in the results is a snapshot from a peer, before which this member may have been wrong.
-        latest, present = recorded.ranges()[-1], (self.code.whole, self.code.python)
-        since = latest.stop
-        for first, code in reversed(recorded.codes):
-            if code is None or (code.whole, code.python) != present:
-                break
-            since = first
-        return range(max(since, latest.start), latest.stop)
+            return SameCode()
+        return SameCode.of(recorded, self.code)
 
     def _read_checksums(self, data_dir: Path) -> None:
         directory, owner = data_dir / DIRECTORY, _owner(data_dir)
