@@ -30,9 +30,9 @@ VERSIONS = [
 ]
 FREE_THREADED = "3.14t"
 
-UNUSED = ("basedpyright", "codespell", "grpcio-tools", "mypy-protobuf", "pre-commit", "ruff", "twine", "uv")
+UNUSED = ("basedpyright", "codespell", "mypy-protobuf", "pre-commit", "ruff", "twine", "uv")
 """The pinned packages that the first tier never imports, and that take long to install."""
-ONLY_WITH_GIL = ("aetcd", "gevent", "google-crc32c", "grpcio")
+ONLY_WITH_GIL = ("aetcd", "gevent", "google-crc32c", "grpcio", "grpcio-tools")
 """The pinned packages that have no wheel for a free-threaded Python, or need one that has none."""
 NOT_THE_LIBRARY = ("cli/etcd", "client", "compat", "integration", "lab", "rpc", "server")
 
