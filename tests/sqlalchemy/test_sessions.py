@@ -333,19 +333,51 @@ def test_a_write_through_another_engine_in_autocommit_mode_gets_a_warning(write:
     other.dispose()
 
 
-@pytest.mark.parametrize("read", [sa.select(Account), sa.select(sa.select(Account).cte())])
-def test_a_commit_through_another_engine_gets_no_warning_if_it_has_only_read(read: Any, caplog: Any) -> None:
-    Base.metadata.create_all(other := sa.create_engine("sqlite://"))
+@pytest.mark.parametrize("isolation_level", ["SERIALIZABLE", "AUTOCOMMIT"])
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda connection: connection.scalar(sa.select(Account)),
+        lambda connection: connection.scalar(sa.select(sa.select(Account).cte())),
+        lambda connection: connection.scalar(sa.text("/* to update\nthe cache */ -- daily\n SELECT 1")),
+        lambda connection: connection.scalar(sa.text("-- update\nwith one as (select 1) select * from one")),
+        lambda connection: sa.inspect(connection).has_table("missing"),
+        lambda connection: sa.MetaData().reflect(connection),
+    ],
+)
+def test_a_commit_through_another_engine_gets_no_warning_if_it_has_only_read(
+    read: Any, isolation_level: str, caplog: Any
+) -> None:
+    Base.metadata.create_all(other := sa.create_engine("sqlite://", isolation_level=isolation_level))
 
     class Bank(bank_with(), version=2):
         @oarlock.command
         def stray(self, writes: bool) -> None:
             with other.begin() as connection:
-                connection.execute(sa.delete(Account) if writes else read).close()
+                connection.execute(sa.delete(Account)) if writes else read(connection)
 
     for writes in (False, True):
         Bank().stray(writes)
         assert ("Bank.stray has committed through another engine" in caplog.text) == writes
+    other.dispose()
+
+
+@pytest.mark.parametrize(
+    "write", ["pragma user_version = 3", "pragma main.user_version(3)", "/* select */ create table t (a)"]
+)
+def test_a_write_through_another_engine_gets_a_warning_even_if_it_resembles_a_read(
+    write: str, caplog: Any
+) -> None:
+    other = sa.create_engine("sqlite://")
+
+    class Bank(bank_with(), version=2):
+        @oarlock.command
+        def stray(self) -> None:
+            with other.begin() as connection:
+                connection.exec_driver_sql(write)
+
+    Bank().stray()
+    assert "Bank.stray has committed through another engine" in caplog.text
     other.dispose()
 
 
@@ -421,7 +453,6 @@ async def test_a_cluster_keeps_nothing_and_names_a_command_that_uses_another_eng
         def stray(self) -> None:
             Base.metadata.create_all(other)
 
-    Base.metadata.create_all(other)
     async with AsyncExitStack() as stack:
         replicas = await Cluster(tmp_path, stack).start_three(Bank)
         for count, member in enumerate(replicas * 2):

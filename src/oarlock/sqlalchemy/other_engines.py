@@ -20,8 +20,13 @@ from oarlock.sqlite.machine import SqliteMachine, behind
 
 _log = logging.getLogger("oarlock.library")
 
-_READ = re.compile(r"\s*select\b", re.IGNORECASE)
-_WITH = re.compile(r"\s*with\b", re.IGNORECASE)
+_FIRST_WORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
+_READS = {"select", "values", "show", "describe"}
+_DESCRIBING_PRAGMA = re.compile(
+    r"""pragma \s+ ([^\s=(]+\.)? ( \w+ \s* ;? \s* \Z | \w+_(x?info|list|check) \s* \( )""",
+    re.IGNORECASE | re.VERBOSE,
+)
+"""Matches a pragma without a value, and those with which SQLAlchemy inspects the tables of SQLite."""
 _WRITE = re.compile(r"\b(insert|update|delete|replace|merge)\b", re.IGNORECASE)
 _watched: WeakSet[Connection] = WeakSet()
 
@@ -37,7 +42,7 @@ def _on_statement(cursor: Any, sql: str, *others: Any) -> None:
     context = others[-1]
     if context is None or context.dialect.driver == DRIVER or running_call() is None:
         return
-    if _READ.match(sql) or (_WITH.match(sql) and not _WRITE.search(sql)):
+    if _only_reads(sql):
         return
     connection = context.root_connection
     # A write in autocommit mode needs no commit. No public method reports that mode without a statement.
@@ -46,6 +51,15 @@ def _on_statement(cursor: Any, sql: str, *others: Any) -> None:
     elif connection not in _watched:
         _watched.add(connection)
         event.listen(connection, "commit", _on_commit)
+
+
+def _only_reads(sql: str) -> bool:
+    """Whether a statement of any dialect is known to change no row."""
+    found = _FIRST_WORD.match(sql)
+    verb, rest = (found[1].lower(), sql[found.start(1) :]) if found else ("", sql)
+    if verb in ("with", "explain"):  # EXPLAIN ANALYZE runs its statement.
+        return not _WRITE.search(rest)
+    return verb in _READS or bool(_DESCRIBING_PRAGMA.match(rest))
 
 
 def _on_commit(connection: Connection) -> None:
