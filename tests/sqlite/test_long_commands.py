@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import threading
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +19,10 @@ from oarlock.monitoring.doctor import diagnose
 from oarlock.monitoring.metrics import member_metrics
 from oarlock.monitoring.pages import StatusPages
 from oarlock.runtime import command_watch, sequencer
+from oarlock.sqlite.drafts import Draft
 from tests.polling import PATIENCE, until
 from tests.sqlite.cluster import Cluster
+from tests.sqlite.test_interrupter import SLOW_SEARCH
 from tests.sqlite.test_leaders import by_role, runtime_of
 
 pytestmark = pytest.mark.slow
@@ -27,6 +31,26 @@ LIMITS = oarlock.RuntimeLimits(command_timeout=0.2)
 CYCLE = "with recursive up (id) as (select 1 union all select id from up) select count(*) from up"
 runs: list[str] = []
 may_end = threading.Event()
+
+
+def loop() -> None:
+    while not may_end.is_set():
+        with suppress(Exception):
+            time.sleep(0.01)
+
+
+class SlowToFinalize:
+    def __del__(self) -> None:
+        loop()
+
+
+@dataclass
+class SlowToValidate:
+    note: str
+
+    def __post_init__(self) -> None:
+        if threading.current_thread().name == "oarlock-commands":
+            loop()
 
 
 class Shop(oarlock.SqliteMachine):
@@ -43,12 +67,19 @@ class Shop(oarlock.SqliteMachine):
         if how == "sql":
             with suppress(BaseException):
                 self.db.execute(CYCLE).fetchall()
+        elif how == "search":
+            self.db.execute(f"update orders set note = ({SLOW_SEARCH})")
         elif how == "python":
-            while not may_end.is_set():
-                with suppress(Exception):
-                    time.sleep(0.01)
+            loop()
+        elif how == "finalizer":
+            SlowToFinalize()
+            loop()
         else:
             assert may_end.wait(2 * PATIENCE)
+
+    @oarlock.command
+    def validated(self, order: SlowToValidate) -> None:
+        self.order(order.note)
 
     @oarlock.query
     def notes(self) -> list[str]:
@@ -63,7 +94,7 @@ class MigratedShop(Shop, version=2):
 
 @pytest.fixture
 async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
-    monkeypatch.setattr(command_watch, "_INTERRUPT_SECONDS", 0.2)
+    monkeypatch.setattr(command_watch, "INTERRUPT_SECONDS", 0.2)
     runs.clear()
     may_end.clear()
     async with AsyncExitStack() as stack:
@@ -80,7 +111,8 @@ async def until_it_has_run_for(replica: Any, seconds: float) -> None:
     await until(lambda: (watch := runtime_of(replica).sequencer._watch) and watch.seconds > seconds)
 
 
-@pytest.mark.parametrize("how", ["sql", "python"])
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("how", ["sql", "search", "python", "finalizer"])
 async def test_a_command_that_keeps_others_waiting_is_undone_and_its_batch_goes_on(
     cluster: Cluster, how: str
 ) -> None:
@@ -94,6 +126,32 @@ async def test_a_command_that_keeps_others_waiting_is_undone_and_its_batch_goes_
     assert all(each in str(failure) for each in ("hang was undone", "command_timeout", "in hang\n"))
     assert (await replica.query(Shop.notes), runs) == (["before", "after"], [how])
     assert replica.health()
+
+
+async def test_the_limit_ends_the_validation_of_an_argument(cluster: Cluster) -> None:
+    replica = await cluster.start(Shop, limits=LIMITS)
+    await replica.wait_for_leader()
+    calls = (Shop.validated, SlowToValidate("endless")), (Shop.order, "after")
+    failure, after = await asyncio.gather(*(replica.submit(*each) for each in calls), return_exceptions=True)
+    assert ("validated was undone" in str(failure), after) == (True, None)
+    assert await replica.query(Shop.notes) == ["after"]
+
+
+async def test_a_slow_step_between_commands_is_not_blamed_on_one(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def roll_back_slowly(draft: Draft, *exception: object) -> None:
+        assert may_end.wait(PATIENCE)
+        roll_back(draft, *exception)
+
+    replica, roll_back = await cluster.start(Shop), Draft.__exit__
+    await replica.wait_for_leader()
+    monkeypatch.setattr(command_watch, "WARNING_SECONDS", 0.05)
+    monkeypatch.setattr(Draft, "__exit__", roll_back_slowly)
+    ordering = asyncio.ensure_future(replica.submit(Shop.order, "quick"))
+    await until(lambda: "a step between commands has run for" in caplog.text)
+    may_end.set()
+    await ordering
 
 
 async def test_a_command_for_which_only_its_own_caller_waits_has_no_limit(cluster: Cluster) -> None:
@@ -157,7 +215,7 @@ async def test_a_deposed_leader_interrupts_its_command_whatever_the_limit(
 
 
 @pytest.mark.usefixtures("gives_up_soon")
-@pytest.mark.parametrize("how", ["sql", "python", "socket"])
+@pytest.mark.parametrize("how", ["sql", "search", "python", "socket"])
 async def test_a_stop_does_not_wait_for_the_limit(cluster: Cluster, how: str) -> None:
     replica = await cluster.start(Shop)
     await replica.submit(Shop.order, "before")
@@ -198,6 +256,28 @@ async def test_an_upgrade_has_no_limit_and_waiting_callers_hear_of_it(cluster: C
     may_end.set()
     await until(lambda: replica.status().machine.version == 2)
     assert runs == ["upgrade"]
+
+
+@pytest.mark.parametrize("how", ["sql", "search", "python"])
+async def test_a_stop_ends_the_rehearsal_of_an_upgrade_which_has_not_failed(
+    cluster: Cluster, how: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    class EndlessShop(Shop, version=2):
+        @oarlock.upgrade(to=2)
+        def migrate(self) -> None:
+            self.db.execute("create table prices (cents)")
+            self.hang(how)
+
+    old = await cluster.start(Shop, build="old")
+    await old.submit(Shop.order, "before")
+    await old.close()
+    new = await cluster.start(EndlessShop, build="new")
+    await until(lambda: runs)
+    assert new._access._components.machine.gate.is_rehearsing
+    async with asyncio.timeout(PATIENCE):
+        await new.close()
+    assert [each.message for each in caplog.records if each.levelno >= logging.ERROR] == []
+    assert await (await cluster.start(Shop, build="old")).query(Shop.notes) == ["before"]
 
 
 def test_the_limit_has_to_be_positive() -> None:

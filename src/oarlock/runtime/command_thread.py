@@ -15,17 +15,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Generic, TypeVar, cast
 
-from oarlock.host.concurrency.threads import application_stack_of, raise_in_thread, start_thread, unpatched
+from oarlock.host.concurrency.threads import application_stack_of, start_thread, unpatched
 from oarlock.host.contention import ThreadUsage, has_waited_for_gil
 
 T = TypeVar("T")
 
 _IDLE_SECONDS = 2.0
 """How often an idle thread checks if its event loop has ended without `close`, as in a simulated crash."""
-
-
-class Interrupted(BaseException):
-    """Ends a command. It is no `Exception`, so that the command does not take it for an error of its own."""
 
 
 class CommandThread(Generic[T]):
@@ -38,7 +34,6 @@ class CommandThread(Generic[T]):
         self._started.acquire()
         self._finished.acquire()
         self._is_alive, self._ident = False, 0
-        self._is_interruptible = False
         self._began = self._ended = ThreadUsage.now()
         self._work: Callable[[], T] | None = None
         self._outcome: T | BaseException | None = None
@@ -70,13 +65,6 @@ class CommandThread(Generic[T]):
         """Return where the running function is."""
         return application_stack_of(self._ident)
 
-    def interrupt(self) -> None:
-        """Raise `Interrupted` in the running function. Further calls for that function do nothing."""
-        with self._mutex:
-            if self._is_interruptible:
-                self._is_interruptible = False
-                raise_in_thread(self._ident, Interrupted)
-
     def starved_seconds(self) -> float:
         """Return how long the latest function has taken if it mostly waited for the GIL; otherwise 0."""
         seconds = self._ended.at - self._began.at
@@ -103,12 +91,7 @@ class CommandThread(Generic[T]):
     def _run(self, work: Callable[[], T]) -> None:
         self._began = ThreadUsage.now()
         try:
-            try:
-                self._is_interruptible = True
-                self._outcome = work()
-            finally:
-                with self._mutex:  # An interruption that is on its way arrives here at the latest.
-                    self._is_interruptible = False
+            self._outcome = work()
         except BaseException as error:
             self._outcome = error
         self._work, self._ended = None, ThreadUsage.now()

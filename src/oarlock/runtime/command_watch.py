@@ -1,7 +1,8 @@
 """`CommandWatch`: reports a slow command on the leader, and ends one that keeps others waiting for too long.
 
-A command that is no longer wanted fails at its next statement. If it runs none, it gets an exception in its
-thread. That cannot reach a command that waits in a system call, so its member has to stop.
+The statements of a command that is no longer wanted fail, including the one that is running. If the command
+goes on, it gets an exception in its thread. That cannot reach a command that waits in a system call, so its
+member has to stop.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import logging
 import math
 from collections.abc import Callable
 
-from oarlock.machine.execution.on_leader.executor import Batch, Executor
+from oarlock.machine.execution.on_leader.executor import Batch, Executor, RunningCommand
 from oarlock.runtime.command_thread import CommandThread
 
 _log = logging.getLogger("oarlock.runtime")
@@ -19,12 +20,15 @@ WARNING_SECONDS = 1.0
 """A command is reported after this time, and again each time its duration has quadrupled."""
 UNHEALTHY_SECONDS = 30.0
 """A member is unhealthy while one command has run for this long."""
-_INTERRUPT_SECONDS, GIVE_UP_SECONDS = 1.0, 5.0
-"""How long a command has to reach its next statement, and how long to end at all."""
+INTERRUPT_SECONDS = 1.0
+"""How long a command has to end before it gets an exception, and then before each further one. One is not
+enough, because CPython discards an exception that arrives in a finalizer."""
+GIVE_UP_SECONDS = 5.0
+"""How long a command has to end at all."""
 
 
 class CommandWatch:
-    """Follows one batch that takes long. Only its last command can be the cause.
+    """Follows one batch that takes long.
 
     Args:
         limit: See `RuntimeLimits.command_timeout`.
@@ -35,7 +39,9 @@ class CommandWatch:
     ) -> None:
         self._thread, self._executor, self._clock, self._limit = thread, executor, clock, limit
         self._began, self._patience = clock(), WARNING_SECONDS
+        self._delaying: RunningCommand | None = None
         self._delays_since = self._ending_since = math.inf
+        self._raised_at = -math.inf
 
     @property
     def seconds(self) -> float:
@@ -52,20 +58,22 @@ class CommandWatch:
             self._patience *= 4
 
     def interrupt_if_abandoned(self) -> None:
-        """Interrupt a long command whose outcome is discarded anyway, as on a deposed leader.
+        """Interrupt a batch whose outcome is discarded anyway, as on a deposed leader.
 
         If that fails, the member still waits for the limit before it stops.
         """
-        if self._executor.should_stop and self._executor.is_in_command and self.seconds >= GIVE_UP_SECONDS:
-            self._thread.interrupt()
+        if self._executor.should_stop:
+            self._interrupt(may_raise=self._executor.is_in_command and self.seconds >= GIVE_UP_SECONDS)
 
-    def is_overdue(self, delays_others: Callable[[], bool]) -> bool:
-        """Whether a command has kept others waiting for the limit. An upgrade has none."""
-        if not self._executor.is_in_command:
-            return False
-        if self._delays_since == math.inf and delays_others():
-            self._delays_since = self._clock()
-        return self._clock() >= self._delays_since + self._limit
+    def overdue_command(self, delays_others: Callable[[], bool]) -> RunningCommand | None:
+        """Return the running command if it has kept others waiting for the limit. An upgrade has none."""
+        if (command := self._executor.current) is None:
+            return None
+        if command is not self._delaying:
+            if not delays_others():
+                return None
+            self._delaying, self._delays_since = command, self._clock()
+        return command if self._clock() >= self._delays_since + self._limit else None
 
     def overdue_error(self) -> TimeoutError:
         return TimeoutError(
@@ -81,6 +89,11 @@ class CommandWatch:
     def insist(self) -> bool:
         """Go on ending the batch. Return False if that has failed."""
         seconds = self._clock() - self._ending_since
-        if seconds >= _INTERRUPT_SECONDS and (self._executor.is_in_command or self._executor.is_upgrading):
-            self._thread.interrupt()
+        self._interrupt(may_raise=seconds >= INTERRUPT_SECONDS)
         return seconds < GIVE_UP_SECONDS
+
+    def _interrupt(self, *, may_raise: bool) -> None:
+        now = self._clock()
+        if raises := may_raise and now >= self._raised_at + INTERRUPT_SECONDS:
+            self._raised_at = now
+        self._executor.interrupt(raises=raises)

@@ -20,6 +20,7 @@ from oarlock.errors import Busy, OarlockError
 from oarlock.machine.execution.on_leader.executor import (
     BATCH_SECONDS,
     Batch,
+    RunningCommand,
     Sender,
     keepalives_for,
     may_overtake,
@@ -29,7 +30,7 @@ from oarlock.raft.leader_state import LeaderState
 from oarlock.runtime.abilities import Database
 from oarlock.runtime.applier import REST_SECONDS, Applier
 from oarlock.runtime.apply_pace import SLICE_SECONDS
-from oarlock.runtime.command_thread import CommandThread, Interrupted
+from oarlock.runtime.command_thread import CommandThread
 from oarlock.runtime.command_watch import UNHEALTHY_SECONDS, WARNING_SECONDS, CommandWatch
 from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.runtime.settings import Host
@@ -248,8 +249,6 @@ class Sequencer:
                 return self._leave_batch_behind()
             self._take_batch()
             self._note_starvation(self._thread.starved_seconds())
-        except Interrupted:  # It has hit Oarlock's own code, so the state of the database is unknown.
-            return self._leave_batch_behind()
         except Exception as error:
             self._host.fail(error)
         self._slow = self._watch = None
@@ -267,8 +266,8 @@ class Sequencer:
                     return False
             elif self._is_closing:
                 watch.end()
-            elif watch.is_overdue(self._delays_others):
-                self._fail_command(watch)
+            elif (command := watch.overdue_command(self._delays_others)) is not None:
+                self._fail_command(command, watch)
             else:
                 watch.warn_if_due()
                 watch.interrupt_if_abandoned()
@@ -287,13 +286,14 @@ class Sequencer:
             return True  # The batch was abandoned, and this member can apply nothing until it ends.
         return self.executor.delays_others(command[TAG_BYTES:] for command, _ in self._held)
 
-    def _fail_command(self, watch: CommandWatch) -> None:
+    def _fail_command(self, command: RunningCommand, watch: CommandWatch) -> None:
         """Log the failure at once, so that no other leader runs the command, even if this member stops."""
         error = watch.overdue_error()
+        if self.executor.current is not command:
+            return  # It has just ended.
         if not self.executor.should_stop:
-            self._batch, self._fragments = self.executor.batch_with_failure(error, watch.seconds), iter(())
-            if not self._batch:
-                return  # The command has just ended.
+            self._batch = self.executor.batch_with_failure(command, error, watch.seconds)
+            self._fragments = iter(())
             self._host.wake()
         _log.error("%s", error)
         watch.end()

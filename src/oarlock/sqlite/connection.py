@@ -207,7 +207,6 @@ class Connection:
         if cursor.description is not None and not statement.has_returning:
             if at_once:
                 return self._result(self._fetch_all(cursor, source), cursor.description)
-            self._cursors.add(ref(cursor, self._cursors.discard))
             return self._result(iter(partial(self._fetch, cursor.fetchone, source), None), cursor.description)
         # An unfinished write would prevent the savepoint of a nested command.
         rows = self._fetch_all(cursor, source) if statement.has_returning else ()
@@ -235,8 +234,11 @@ class Connection:
 
     def _start(self, statement: Statement, parameters: Any) -> sqlite3.Cursor:
         self._prepare(statement, parameters)
+        cursor = self.raw.cursor()
+        # This comes first, so that no asynchronous exception can leave an unknown statement running.
+        self._cursors.add(ref(cursor, self._cursors.discard))
         try:
-            cursor = self.raw.execute(statement.sql, parameters)
+            cursor.execute(statement.sql, parameters)
         except (sqlite3.Error, MemoryError) as error:
             self._note_rollback(error, on_conflict=statement.rolls_back)
             self._examine(error, (statement.sql, parameters))
@@ -328,8 +330,8 @@ class Connection:
                 read.add(table.lower())
             return sqlite3.SQLITE_OK
 
-        self.raw.set_authorizer(note)  # This also makes SQLite compile a cached statement again.
         try:
+            self.raw.set_authorizer(note)  # This also makes SQLite compile a cached statement again.
             self.raw.execute(f"explain {sql}", parameters).close()
         except (sqlite3.Error, MemoryError) as error:
             self._examine(error)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Self
+from typing import Self, TypeVar
 
 from oarlock.machine.execution.on_leader.entries import Effects
 from oarlock.sqlite.calls import run_call
+from oarlock.sqlite.interrupter import Interrupter
 from oarlock.sqlite.recording import Recording
 from oarlock.sqlite.working_copy import WorkingCopy
+
+T = TypeVar("T")
 
 _STEPS = 1_000_000
 """After how many of SQLite's instructions a statement asks whether it is still wanted."""
@@ -21,8 +24,16 @@ class Draft:
         is_finished: Whether no further command may run in it.
     """
 
-    def __init__(self, copy: WorkingCopy, should_stop: Callable[[], bool], *, migrates: bool = False) -> None:
+    def __init__(
+        self,
+        copy: WorkingCopy,
+        should_stop: Callable[[], bool],
+        interrupter: Interrupter,
+        *,
+        migrates: bool = False,
+    ) -> None:
         self._copy, self._writer, self._should_stop, self._migrates = copy, copy.writer, should_stop, migrates
+        self._interrupter = interrupter
         self.is_finished = False
 
     def __enter__(self) -> Self:
@@ -40,16 +51,23 @@ class Draft:
             raise
         return self
 
+    def prepare(self, function: Callable[[], T]) -> T:
+        """Call code of the application that runs no statement, such as the validators of arguments."""
+        return self._interrupter.run(function, self._should_stop)
+
     def run(self, method: Callable[[], bytes], call: bytes = b"") -> Effects:
         """Record a method that returns its encoded result. An exception undoes it."""
         writer = self._writer
         writer.abort_reason, writer.is_exhausted = "", False
         writer.recording = recording = Recording(self._copy.directory, call)
         self.is_finished = True
+        arguments = method, self._should_stop, writer
         try:
             writer.run("savepoint command")
             result = writer.interruptibly(
-                lambda: run_call(lambda: self._copy.run_command(method, ())), self._should_stop, _STEPS
+                lambda: run_call(lambda: self._copy.run_command(self._interrupter.run, arguments)),
+                self._should_stop,
+                _STEPS,
             )
             if self._deferred is not None:
                 self._deferred.check()
@@ -67,7 +85,9 @@ class Draft:
         return effects
 
     def _can_continue(self) -> bool:
-        """Whether the next command would see all earlier ones, as if they had been committed."""
+        """Whether another command is wanted, and would see all earlier ones as if they had been committed."""
+        if self._should_stop():
+            return False
         writer = self._writer
         # After a change of the schema, undoing a savepoint aborts open cursors.
         return (
@@ -79,8 +99,7 @@ class Draft:
     def __exit__(self, *_: object) -> None:
         writer = self._writer
         try:
-            if writer.raw.in_transaction:
-                writer.run("rollback")
+            writer.roll_back()
             if self._migrates:
                 self._copy.set_migrating(False)
         finally:

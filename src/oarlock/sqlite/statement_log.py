@@ -17,6 +17,7 @@ from oarlock.machine.ports import InThread, TakesLong
 from oarlock.machine.versions import at_version
 from oarlock.sqlite.connection import disk_failure
 from oarlock.sqlite.drafts import Draft
+from oarlock.sqlite.interrupter import Interrupter
 from oarlock.sqlite.migrations import run_upgrade
 from oarlock.sqlite.recording import frames_in, statements_of
 from oarlock.sqlite.spool import Spool
@@ -35,7 +36,7 @@ class SqliteLog:
     """
 
     def __init__(self, store: Store) -> None:
-        self._store = store
+        self._store, self._interrupter = store, Interrupter()
         self.fragments: Spool | None = None
         self.fragment_term = 0
         self.has_diverged = False
@@ -46,14 +47,17 @@ class SqliteLog:
     # ---- On the leader
 
     def draft(self, should_stop: Callable[[], bool]) -> Draft:
-        return Draft(self._store.copy, should_stop)
+        return Draft(self._store.copy, should_stop, self._interrupter)
 
     def record_schema(self) -> Effects:
         def create() -> bytes:
             self._store.run_schema(copy)
             return b""
 
-        with closing(self._store.load(())) as copy, Draft(copy, lambda: False, migrates=True) as draft:
+        with (
+            closing(self._store.load(())) as copy,
+            Draft(copy, lambda: False, Interrupter(), migrates=True) as draft,
+        ):
             return draft.run(create)
 
     def record_upgrades(self, upgrades: Upgrades, should_stop: Callable[[], bool]) -> Effects:
@@ -70,12 +74,15 @@ class SqliteLog:
                 copy.writer.close_cursors()
             return msgspec.msgpack.encode([number for each in upgrades for number in record_of(*each)])
 
-        with Draft(copy, should_stop, migrates=True) as draft:
+        with Draft(copy, should_stop, self._interrupter, migrates=True) as draft:
             try:
                 return draft.run(run_all)
             except BaseException as error:
                 why = f"{type(error).__name__}: {text_of(error)}"
                 raise IncompatibleCode(f"the upgrade {name} has failed: {why}") from error
+
+    def interrupt(self, *, raises: bool) -> None:
+        self._interrupter.interrupt(raises=raises)
 
     def abandon(self, why: str) -> None:
         self._store.copy.abandon(why)

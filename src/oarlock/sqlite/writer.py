@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
@@ -24,6 +25,7 @@ from oarlock.sqlite.connection import (
 from oarlock.sqlite.full_text import FLUSH, TOUCH_SCHEMA, FullText, sets_option
 from oarlock.sqlite.recording import Logged, Outcome, Recording, checksum_of_rows
 from oarlock.sqlite.returned_rows import may_have_checksum
+from oarlock.sqlite.rules import PRIVATE
 from oarlock.sqlite.savepoints import Savepoints
 from oarlock.sqlite.schema import quoted, tables_of
 from oarlock.sqlite.statements import Statement, examine, plain_parameters
@@ -91,6 +93,19 @@ class Writer(Connection):
         if self.full_text.shadows and outer is None:
             self._run_checked(*FLUSH)
         return result
+
+    def roll_back(self) -> None:
+        """Undo the open transaction, if there is one, even after `interrupt`. Close all cursors first."""
+        if self.raw.in_transaction:
+            self.run("rollback", tolerates=sqlite3.SQLITE_INTERRUPT)
+        if self.raw.in_transaction:
+            # An interrupt lasts while any statement is active, and older versions of FTS5 keep one of their
+            # own until the transaction ends. No SQL can be compiled then. But SQLite rolls the transaction
+            # back if it interrupts a write, and opening a blob is a write that needs no SQL.
+            with suppress(sqlite3.Error):
+                self.raw.blobopen("oarlock_reset", "id", 0, name=PRIVATE).close()
+        if self.raw.in_transaction:
+            self.run("rollback")
 
     def _run_checked(self, *statements: str) -> None:
         self.check()
@@ -215,16 +230,14 @@ class Writer(Connection):
         """Return a statement's rows, their description, its `rowcount`, and its outcome for the log."""
         if statement.verb == "alter":
             remove_guards(self.run)  # They would keep a column from being dropped.
+        cursor, rows = self.raw.cursor(), []
         try:
             self._rules.is_logged = True
-            cursor, rows = self.raw.execute(statement.sql, parameters), []
-            if cursor.description is not None:
-                try:
-                    rows = cursor.fetchall()
-                finally:
-                    cursor.close()
+            if cursor.execute(statement.sql, parameters).description is not None:
+                rows = cursor.fetchall()
         finally:
             self._rules.is_logged = False
+            cursor.close()  # After an exception, its traceback would keep the statement running.
             self.written.note_statement(statement.sql)
             if statement.changes_schema:
                 renew_guards(self.run)

@@ -14,6 +14,7 @@ from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.deployment.roster import Roster
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.runtime.applier import StandsBy
+from oarlock.runtime.command_watch import INTERRUPT_SECONDS
 from oarlock.runtime.recovery import commands_in
 
 _log = logging.getLogger("oarlock.library")
@@ -49,13 +50,25 @@ class Rehearsal:
         try:
             await asyncio.wait([task])
         except asyncio.CancelledError:
-            await asyncio.wait([task])  # A member that stops must not keep a state that is half migrated.
+            await self._end(task)  # A member that stops must not keep a state that is half migrated.
             task.exception()
             raise
         finally:
             self._gate.is_rehearsing = False
             unpause()
         return task.result()
+
+    async def _end(self, task: asyncio.Future[bool]) -> None:
+        """Wait until the upgrades have been undone. Only those of a database can be ended early."""
+        if (executor := self._adapter.executor) is None:
+            await asyncio.wait([task])
+            return
+        executor.should_stop_rehearsal, is_late = True, False
+        while not task.done():
+            executor.interrupt(raises=is_late)
+            await asyncio.wait([task], timeout=INTERRUPT_SECONDS)
+            is_late = True
+        executor.should_stop_rehearsal = False
 
     async def _upgrade_and_roll_back(self) -> bool:
         await self._adapter.rehearse_upgrades(self._runtime.in_thread)

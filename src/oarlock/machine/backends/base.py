@@ -49,6 +49,9 @@ class Draft(Protocol):
     is_finished: bool
     """Whether no further command may run in it."""
 
+    def prepare(self, function: Callable[[], T]) -> T:
+        """Call code of the application that runs no statement. It can be interrupted like a method."""
+
     def run(self, method: Callable[[], bytes], call: bytes = b"") -> Effects:
         """Record a method that returns its encoded result. An exception undoes it."""
 
@@ -63,6 +66,15 @@ class StatementLog(Protocol):
 
     def record_upgrades(self, upgrades: Upgrades, should_stop: Callable[[], bool]) -> Effects:
         """Record upgrades as one transaction, and undo them. Raises `IncompatibleCode` if one fails."""
+
+    def interrupt(self, *, raises: bool) -> None:
+        """From another thread, fail the running statement of a command or an upgrade that should stop.
+
+        This does nothing unless the application's code is running. It can miss, so repeat it.
+
+        Args:
+            raises: Whether to raise an exception in that code, too.
+        """
 
     def abandon(self, why: str) -> None:
         """Leave the database to a draft that does not end. Nothing uses it afterwards, or waits for it."""

@@ -56,6 +56,7 @@ _RENEWALS = tuple(map(msgspec.msgpack.encode, (KEEP_ALIVE, f"{LOCKS}renew")))
 _PASS_A_STALL = (*_RENEWALS, msgspec.msgpack.encode(BEGIN_TENURE))
 _CHANGE_THE_RULES = frozenset({ENABLE, BEGIN_EPOCH, BEGIN_TENURE, SWITCH})
 """These commands decide how later calls run, so each is a batch of its own."""
+_BETWEEN_COMMANDS = "a step between commands"
 _UNDECODABLE = Call("oarlock/")
 _FAILURE = Outcome(FAILED, b"")
 
@@ -86,7 +87,7 @@ class Sender(msgspec.Struct, frozen=True, gc=False):
     guard: SenderGuard
 
 
-class _Current(msgspec.Struct):
+class RunningCommand(msgspec.Struct):
     """The command that is running, and its place in the batch."""
 
     batch: Batch
@@ -107,7 +108,9 @@ class Executor:
         clock: Returns seconds, to measure commands.
         on_failed_upgrade: Gets an error whose cause is the application's exception.
         should_stop: Is set from another thread once the running batch is no longer wanted.
-        running: The name of the latest command that has begun.
+        should_stop_rehearsal: The same for `rehearse`.
+        running: What the batch is doing, such as the name of a command.
+        current: The command that is running, if any.
         is_upgrading: Whether the latest batch is a switch to another version.
         logged_seconds: How long the leaders have taken for the commands that this member has applied.
     """
@@ -117,9 +120,9 @@ class Executor:
         self.signatures = Signatures(adapter.commands)
         self.clock: Callable[[], float] = lambda: 0.0
         self.on_failed_upgrade: Callable[[IncompatibleCode], None] = lambda error: None
-        self.should_stop = self.is_upgrading = False
-        self._current: _Current | None = None
-        self.running = self._failure = ""
+        self.should_stop = self.should_stop_rehearsal = self.is_upgrading = False
+        self.current: RunningCommand | None = None
+        self.running, self._failure = _BETWEEN_COMMANDS, ""
         self._failed_on, self._retry_at = 0, -math.inf
         self.logged_seconds = 0.0
 
@@ -159,13 +162,14 @@ class Executor:
         Args:
             senders: One for each command, if there is a cluster.
         """
-        adapter, first = self._adapter, _call_in(commands[0])
+        adapter, first, self.running = self._adapter, _call_in(commands[0]), _BETWEEN_COMMANDS
         time = max(time, adapter.sessions.now)
         adapter.causes.forget()
         self.is_upgrading = first.name == SWITCH and self._is_runnable(first)
         if self.is_upgrading:
             return self._alone(Subject.UPGRADES, commands[0], time, partial(self._switch, number_in(first)))
         if first.name == ENABLE and self.is_bootstrapping and number_in(first) >= Since.STATEMENTS:
+            self.running = "the creation of the schema"
             return self._alone(Subject.SCHEMA, commands[0], time, self._log.record_schema)
         if first.name in _CHANGE_THE_RULES:
             return Batch([commands[0]])
@@ -196,11 +200,12 @@ class Executor:
             if call.name in _CHANGE_THE_RULES:
                 break
             if self._is_runnable(call) and _is_first_attempt(sessions, call):
-                self._current = _Current(batch, len(batch.commands), call, data, time)
+                self.running = call.name
+                self.current = RunningCommand(batch, len(batch.commands), call, data, time)
                 try:
                     effects, outcome = isolated(self._run, draft, call, data, sender)
                 finally:
-                    self._current = None
+                    self.current, self.running = None, _BETWEEN_COMMANDS
                 began, now = now, self.clock()
                 _add(batch, Subject.COMMAND, data, time, effects, now - began, self.signatures.of(call))
                 if call.session:
@@ -216,14 +221,14 @@ class Executor:
     def _run(
         self, draft: Draft, call: Call, data: bytes, sender: Sender | None
     ) -> tuple[Effects | Failed, Outcome]:
-        adapter, result, self.running = self._adapter, b"", call.name
+        adapter, result = self._adapter, b""
         try:
             if adapter.commands.declared.retired:
                 adapter.commands.check_retired(call.name, adapter.version)
         except WrongVersion as error:
             return adapter.causes.describe(error), _FAILURE
         try:
-            (self.running, method, spec), arguments = adapter.bind_encoded(call, data)
+            (self.running, method, spec), arguments = draft.prepare(lambda: adapter.bind_encoded(call, data))
             if sender is not None:
                 sender.guard.check_sender(sender.member, call)
         except BaseException as error:  # A validator can raise anything.
@@ -248,14 +253,14 @@ class Executor:
 
     @property
     def is_in_command(self) -> bool:
-        return self._current is not None
+        return self.current is not None
 
     def delays_others(self, waiting: Iterable[bytes]) -> bool:
         """Whether anybody else waits for the running command, given all calls from the start of its batch.
 
         Its own retries do not count, nor does the end of a session, which its caller may have given up.
         """
-        if (current := self._current) is None:
+        if (current := self.current) is None:
             return False
         own = current.call.session, current.call.serial
         for place, call in enumerate(map(_call_in, waiting)):
@@ -264,17 +269,19 @@ class Executor:
                 return True
         return False
 
-    def batch_with_failure(self, error: Exception, seconds: float) -> list[bytes]:
+    def batch_with_failure(self, current: RunningCommand, error: Exception, seconds: float) -> list[bytes]:
         """Return what to log instead of the running batch: its finished commands, and a failure.
 
         This needs nothing from the command, which may never return. Its draft is never committed anyway.
         """
-        if (current := self._current) is None:
-            return []
         batch = Batch(current.batch.commands[: current.place])
         failed, signature = self._adapter.causes.describe(error), self.signatures.of(current.call)
         _add(batch, Subject.COMMAND, current.data, current.time, failed, seconds, signature)
         return batch.commands
+
+    def interrupt(self, *, raises: bool) -> None:
+        """Hasten the end of a batch or a rehearsal that should stop: see `StatementLog.interrupt`."""
+        self._log.interrupt(raises=raises)
 
     def abandon(self, why: str) -> None:
         """Give the database up, because the running batch cannot be ended."""
@@ -283,10 +290,18 @@ class Executor:
     # ---- Upgrades
 
     def rehearse(self) -> None:
-        """Run the pending upgrades without logging them. Raises `IncompatibleCode` or `DiskFailure`."""
+        """Run the pending upgrades without logging them. Raises `IncompatibleCode` or `DiskFailure`.
+
+        After `should_stop_rehearsal`, it returns without a verdict.
+        """
         adapter = self._adapter
         upgrades = adapter.upgrades_up_to(adapter.code_version)
-        self._as_command(adapter.sessions.now, self._log.record_upgrades, upgrades, lambda: False)
+        record = partial(self._log.record_upgrades, upgrades, lambda: self.should_stop_rehearsal)
+        try:
+            self._as_command(adapter.sessions.now, record)
+        except IncompatibleCode:
+            if not self.should_stop_rehearsal:
+                raise
 
     def _switch(self, wanted: int) -> Effects | Failed:
         adapter, self.running = self._adapter, f"the upgrade to version {wanted}"

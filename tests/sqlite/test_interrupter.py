@@ -1,0 +1,188 @@
+"""An interruption ends a command that should stop. It reaches neither the rollback nor another command."""
+
+from __future__ import annotations
+
+import random
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from typing import Any
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+
+import oarlock
+from oarlock.sqlalchemy import engine
+from oarlock.sqlite.interrupter import Interrupted, Interrupter
+from tests.polling import PATIENCE
+from tests.sqlite.members import Leader
+
+SLOW_SEARCH = """
+    with recursive numbers (n) as (select 1 union all select n + 1 from numbers)
+    select count(*) from numbers where hex(zeroblob(100000)) like '%0000000000000000' || n || 'x'"""
+"""This never ends, and has so few instructions that SQLite takes minutes to call its progress handler."""
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Note(Base):
+    __tablename__ = "notes"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    text: Mapped[str]
+
+
+class Notes(oarlock.SqliteMachine):
+    schema = """
+        create table notes (id integer primary key, text);
+        create virtual table words using fts5 (text);
+        insert into notes (text) values ('first'), ('second');
+        insert into words values ('first')"""
+    meanwhile: Callable[[], object] = staticmethod(lambda: None)
+
+    @oarlock.command
+    def add(self, text: str) -> int:
+        self.db.execute("insert into notes (text) values (?)", (text,))
+        return self.db.execute("select count(*) from notes").fetchone()[0]
+
+    @oarlock.command
+    def run(self, statements: list[str]) -> None:
+        cursors = [self.db.execute(each) for each in statements]
+        self.meanwhile()
+        cursors.clear()
+
+    @oarlock.command
+    def churn(self, how: str, rounds: int) -> None:
+        self.meanwhile()
+        for _ in range(rounds):
+            if how == "sql":
+                self.db.execute("insert into notes (text) values ('a'), ('b') returning id")
+                self.db.execute("insert into words values ('a b')")
+                self.db.execute("select * from notes")
+                self.add("nested")
+            elif how == "python":
+                sum(each for each in range(2000))
+            else:
+                with Session(engine(self)) as session:
+                    session.add(Note(text="a"))
+                    session.scalars(sa.select(Note)).all()
+                    session.commit()
+
+
+def assert_is_unharmed(leader: Leader, how: str = "sql") -> None:
+    leader.adapter.executor.should_stop = False
+    count = leader.submit(Notes.add, "next")
+    assert leader.submit(Notes.churn, how, 1) is None
+    assert leader.submit(Notes.run, ["delete from notes where id > 2"]) is None
+    assert (count, leader.adapter.backend.store.copy.is_in_doubt) == (3, False)
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        [],
+        ["insert into notes (text) values ('lost')", "select * from notes"],
+        ["insert into notes (text) values ('lost')", "insert into words values ('lost')"],
+        ["create table other (a)", "insert into words values ('lost')", "select * from words"],
+    ],
+)
+def test_an_interrupt_between_statements_does_not_hit_the_rollback(statements: list[str]) -> None:
+    """SQLite keeps an interrupt while a statement is unfinished, which can be one of FTS5's own."""
+
+    def interrupt() -> None:
+        executor.should_stop = True
+        executor.interrupt(raises=False)
+
+    leader = Leader(Notes())
+    executor, leader.machine.meanwhile = leader.adapter.executor, interrupt
+    batch = executor.execute([leader.encode(Notes.run, statements), leader.encode(Notes.add, "next")], 0)
+    del leader.machine.meanwhile
+    assert len(batch.commands) == 1
+    assert_is_unharmed(leader)
+
+
+def test_a_command_that_is_still_wanted_is_not_interrupted() -> None:
+    leader = Leader(Notes())
+    executor = leader.adapter.executor
+    executor.should_stop_rehearsal = True
+    with ThreadPoolExecutor(1) as pool:
+        leader.machine.meanwhile = lambda: pool.submit(executor.interrupt, raises=True).result()
+        assert leader.submit(Notes.churn, "sql", 1) is None
+
+
+@pytest.mark.slow
+def test_an_exception_at_any_point_of_a_statement_leaves_none_running() -> None:
+    """The traceback keeps the cursors of its frames, and each would keep the interrupt."""
+    leader, left = Leader(Notes()), 0
+    executor = leader.adapter.executor
+
+    def interrupt(frame: Any, event: str, _: Any) -> None:
+        nonlocal left
+        if frame.f_code is Notes.churn.__code__ and event == "return":
+            sys.setprofile(None)
+        elif event in ("call", "c_return") and (left := left - 1) == 0:
+            executor.should_stop = True
+            executor.interrupt(raises=False)
+            raise Interrupted
+
+    for position in range(1, sys.maxsize):
+        left, leader.machine.meanwhile = position, lambda: sys.setprofile(interrupt)
+        try:
+            executor.execute([leader.encode(Notes.churn, "sql", 1)], 0)
+        finally:
+            sys.setprofile(None)
+        del leader.machine.meanwhile
+        assert_is_unharmed(leader)
+        if left > 0:
+            break
+    assert position > 100
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore")
+@pytest.mark.parametrize("how", ["sql", "python", "sqlalchemy"])
+def test_interruptions_that_race_the_end_of_a_command_harm_nothing(
+    how: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "unraisablehook", bool)  # The hook of pytest fails if it is interrupted.
+    leader, dice, has_begun = Leader(Notes()), random.Random(1), threading.Event()
+    executor, leader.machine.meanwhile = leader.adapter.executor, lambda: has_begun.set()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(assert_is_unharmed, leader, how).result()
+        for _ in range(200):
+            has_begun.clear()
+            running = pool.submit(executor.execute, [leader.encode(Notes.churn, how, dice.randrange(20))], 0)
+            assert has_begun.wait(PATIENCE)
+            wait([running], dice.uniform(0, 0.002))
+            executor.should_stop = True
+            while not running.done():
+                executor.interrupt(raises=True)
+                wait([running], 0.001)
+            running.result()
+            pool.submit(assert_is_unharmed, leader, how).result()
+
+
+@pytest.mark.slow
+def test_no_exception_arrives_after_the_function() -> None:
+    interrupter, is_over = Interrupter(), threading.Event()
+
+    def run_until_interrupted(times: int) -> None:
+        try:
+            while times:
+                times -= 1
+                with suppress(Interrupted):
+                    interrupter.run(lambda: time.sleep(0), lambda: True)
+                    times += 1
+        finally:
+            is_over.set()
+
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(run_until_interrupted, 300)
+        while not is_over.wait(0.0001):
+            interrupter.interrupt(raises=True)
+        running.result()
