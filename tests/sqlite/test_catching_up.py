@@ -105,7 +105,6 @@ async def test_in_a_cluster_from_0_7_it_gets_statements_but_no_calls(
 async def test_calls_from_before_the_statements_stay_withheld(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All voters apply those calls before the conversion, but the log could still offer them."""
     with monkeypatch.context() as patch:
         patch.setattr(Features, "_common_level", lambda self: Since.BUILDS)
         replica = await cluster.start(Shop)
