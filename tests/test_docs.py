@@ -48,7 +48,7 @@ def name(path: Path) -> str:
 
 
 def blocks(path: Path, language: str) -> list[str]:
-    return [code for kind, code in BLOCK.findall(path.read_text()) if kind == language]
+    return [code for kind, code in BLOCK.findall(path.read_text("utf-8")) if kind == language]
 
 
 def anchors(path: Path) -> set[str]:
