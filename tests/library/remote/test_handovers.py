@@ -101,6 +101,8 @@ async def test_a_rolling_restart_makes_no_call_of_a_remote_client_pause(
     backlog = Backlog(await members.connect("abc", Prices, **PATIENT).__aenter__(), tmp_path)
     await backlog.until_run(1)
     for name in "abc":
+        if (leader := await leader_of(members)) != name:
+            await members.running[leader].transfer_leadership(name)
         backlog.add_price()
         await members.stop(name)
         backlog.add_price()
