@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import io
 import os
 import subprocess
@@ -11,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from oarlock.host.unix import fcntl
 from tests import tiers
 from tests.settings import NIGHTLY, RELEASE
 

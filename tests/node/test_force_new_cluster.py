@@ -27,6 +27,7 @@ from oarlock.storage import DataDir, DiskSnapshots, DiskStorage
 from oarlock.storage.files import RealFile, RealFiles
 from oarlock.testing.storage_suite import store
 from oarlock.wire.handshake import History
+from tests.platforms import needs_users
 
 MEMBERS = tuple(Member(number, f"m{number}") for number in (1, 2, 3))
 THREE = Configuration(voters=(1, 2, 3), members=MEMBERS)
@@ -137,7 +138,7 @@ async def test_a_killed_recovery_leaves_the_old_data_or_is_completed(
     suspect(tmp_path / "old")
     outcomes = []
     for steps in count():
-        path = tmp_path / "killed"
+        path = tmp_path / f"killed-{steps}"
         shutil.copytree(tmp_path / "old", path)
         steps_left = steps
         try:
@@ -156,7 +157,7 @@ async def test_a_killed_recovery_leaves_the_old_data_or_is_completed(
         else:
             assert stored_suspicion(path) is not None
             assert log_in(path).entries[-1] == WRITES[-1]
-        shutil.rmtree(path)
+        shutil.rmtree(path, ignore_errors=True)  # On Windows, the killed recovery may still hold a file.
     assert outcomes == sorted(outcomes)
     assert {*outcomes} == {False, True}
 
@@ -193,9 +194,7 @@ async def test_data_that_were_given_up_can_be_used_after_all(tmp_path: Path) -> 
     check_new(tmp_path)
 
 
-async def test_a_directory_that_cannot_be_recovered_is_refused_with_the_reason(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_directory_that_cannot_be_recovered_is_refused_with_the_reason(tmp_path: Path) -> None:
     with pytest.raises(DataDirError, match="not a member's data directory"):
         recover(tmp_path)
     assert os.listdir(tmp_path) == []
@@ -205,6 +204,10 @@ async def test_a_directory_that_cannot_be_recovered_is_refused_with_the_reason(
     waiting.close(clean=True)
     with pytest.raises(UsageError, match="no data yet"):
         recover(tmp_path / "new")
+
+
+@needs_users
+async def test_only_its_owner_recovers_a_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     await make(tmp_path / "old")
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     with pytest.raises(UsageError, match="run this as that user"):

@@ -11,6 +11,7 @@ from random import Random
 from oarlock.raft.types import Entry, HardState
 from oarlock.storage import DiskStorage, LoopWorker, MemoryFiles
 from oarlock.testing.storage_suite import make_entries, store
+from tests.platforms import WINDOWS
 
 WAL = Path("/data/wal")
 
@@ -32,8 +33,22 @@ def open_storage(
     )
 
 
+def _is_open_on_windows(path: Path) -> bool:
+    import _winapi
+
+    try:
+        _winapi.CloseHandle(
+            _winapi.CreateFile(str(path), _winapi.GENERIC_READ, 0, 0, _winapi.OPEN_EXISTING, 0, 0)
+        )
+    except PermissionError:
+        return True
+    return False
+
+
 def open_files(directory: Path) -> list[str]:
     """Return the files below a path that this process has open."""
+    if WINDOWS:
+        return [str(path) for path in directory.rglob("*") if path.is_file() and _is_open_on_windows(path)]
     targets = []
     for descriptor in os.listdir("/proc/self/fd"):
         try:

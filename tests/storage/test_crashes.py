@@ -237,7 +237,7 @@ async def test_after_a_failed_write_or_sync_everything_fails_and_nothing_is_retr
     outcomes: list[BaseException | None] = []
     storage.append(None, make_entries(2, 2), outcomes.append)
     storage.append(None, make_entries(3, 3), outcomes.append)
-    with pytest.raises(expected, match=str(files and "/data/wal")):
+    with pytest.raises(expected, match=re.escape(str(WAL))):
         await store(storage, None, make_entries(4, 4))
     disk.armed = False
     with pytest.raises(expected):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -17,6 +18,7 @@ from oarlock.raft.types import Configuration, HardState, Snapshot
 from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, MemoryFiles
 from oarlock.storage.datadir import current_boot_id, unusable
 from oarlock.testing.storage_suite import store
+from tests.platforms import WINDOWS, needs_links, needs_users
 
 
 def open_dir(path: Path, **changes: Any) -> DataDir:
@@ -57,7 +59,7 @@ def test_a_start_on_a_full_disk_can_be_repeated(tmp_path: Path) -> None:
     files = MemoryFiles(on_operation)
     open_dir(tmp_path, files=files).close(clean=False)
     full = True
-    with pytest.raises(DiskFull, match=str(tmp_path)):
+    with pytest.raises(DiskFull, match=re.escape(str(tmp_path))):
         open_dir(tmp_path, files=files)
     full = False
     open_dir(tmp_path, files=files).close(clean=True)
@@ -192,9 +194,10 @@ def test_an_empty_directory_is_not_a_data_directory(tmp_path: Path) -> None:
 def test_a_file_of_another_user_is_named_with_the_way_out() -> None:
     line = str(unusable(Path("data"), PermissionError(errno.EACCES, "Permission denied", "data/LAST_USE")))
     assert "Permission denied for data/LAST_USE" in line
-    assert "chown -R" in line
+    assert ("a user who may modify" if WINDOWS else "chown -R") in line
 
 
+@needs_users
 def test_an_unwritable_path_is_refused(tmp_path: Path) -> None:
     # Root may write anywhere but here.
     path = Path("/proc/oarlock-test") if os.geteuid() == 0 else tmp_path / "locked" / "data"
@@ -288,6 +291,7 @@ def test_snapshots_are_kept_when_the_store_is_deleted(tmp_path: Path) -> None:
     again.close(clean=True)
 
 
+@needs_links
 def test_a_store_on_another_disk_is_deleted_through_its_link(tmp_path: Path) -> None:
     (tmp_path / "disk" / "lost+found").mkdir(parents=True)
     (tmp_path / "data").mkdir()
@@ -304,6 +308,7 @@ def test_a_store_on_another_disk_is_deleted_through_its_link(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("name", ["", "kv", "wal", "snapshots"])
+@needs_links
 def test_a_link_to_a_disk_that_is_not_mounted_is_reported_as_such(tmp_path: Path, name: str) -> None:
     link = tmp_path / "data" / name
     link.parent.mkdir(exist_ok=True)

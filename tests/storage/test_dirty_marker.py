@@ -15,6 +15,9 @@ from oarlock.server.kv.file.lmdb_env import DATA_FILE
 from oarlock.storage import DataDir, dirty_marker
 from oarlock.storage.datadir import current_boot_id
 from oarlock.storage.dirty_marker import DirtyMarkerFile
+from tests.platforms import not_on_windows
+
+pytestmark = not_on_windows("only the etcd server has this store")
 
 
 @pytest.fixture(autouse=True)
@@ -130,13 +133,13 @@ def test_a_bad_store_is_deleted_even_if_that_start_is_killed(
     use_and_die(data)
     fail_to_write(data, monkeypatch)
 
-    def die(self: Path, missing_ok: bool = False) -> None:
-        if self.name == DATA_FILE:
+    def die(path: Path) -> None:
+        if path.name == DATA_FILE:
             raise KeyboardInterrupt
-        os.unlink(self)
+        path.unlink()
 
     with monkeypatch.context() as patched:
-        patched.setattr(Path, "unlink", die)
+        patched.setattr("oarlock.storage.datadir.remove", die)
         with pytest.raises(KeyboardInterrupt):
             open_dir(data)
     assert not trusted(data)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import re
 import threading
 from pathlib import Path
 
@@ -118,7 +119,7 @@ async def test_append_is_only_allowed_between_load_and_close(tmp_path: Path) -> 
 async def test_unusable_directories_are_refused_in_one_line(tmp_path: Path) -> None:
     file = tmp_path / "wal"
     file.write_text("")
-    with pytest.raises(DataDirError, match=str(file)):
+    with pytest.raises(DataDirError, match=re.escape(str(file))):
         DiskStorage(file).load()
 
 

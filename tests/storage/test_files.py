@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 from pathlib import Path
 from random import Random
@@ -13,8 +12,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from oarlock.host.files import positional
+from oarlock.host.unix import fcntl
 from oarlock.storage import File, Files, MemoryFiles, RealFiles, UnsyncedFiles
 from oarlock.storage.files import write_zeros
+from tests.platforms import not_on_windows
 
 
 @pytest.fixture(params=[RealFiles, MemoryFiles, UnsyncedFiles])
@@ -90,6 +92,7 @@ def test_listing_a_missing_directory_is_an_error(files: Files, tmp_path: Path) -
     assert files.list_dir(tmp_path / "a") == []
 
 
+@not_on_windows("only Linux has this flag")
 def test_write_through_works_if_the_system_does_not_know_the_flag(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -109,9 +112,11 @@ def test_write_through_works_if_the_system_does_not_know_the_flag(
 
 
 def test_short_writes_are_completed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    real = os.pwrite
-    monkeypatch.setattr(os, "pwrite", lambda fd, data, offset: real(fd, data[:3], offset))
-    monkeypatch.setattr(os, "pwritev", lambda fd, data, offset, flags: real(fd, data[0][:1], offset))
+    real = positional.pwrite
+    monkeypatch.setattr(positional, "pwrite", lambda fd, data, offset: real(fd, data[:3], offset))
+    monkeypatch.setattr(
+        os, "pwritev", lambda fd, data, offset, flags: real(fd, data[0][:1], offset), raising=False
+    )
     file = RealFiles().create(tmp_path / "file")
     file.write_through(b"hello world", 1)
     assert file.read(0, 100) == b"\0hello world"
@@ -124,7 +129,7 @@ def test_a_file_gets_its_size_even_if_the_file_system_cannot_reserve_space(
     def refuse(*arguments: Any) -> None:
         raise OSError(errno.EOPNOTSUPP, "not supported")
 
-    monkeypatch.setattr(os, "posix_fallocate", refuse)
+    monkeypatch.setattr(os, "posix_fallocate", refuse, raising=False)
     file = RealFiles().create(tmp_path / "file")
     file.preallocate(1000)
     file.preallocate(500)
@@ -133,6 +138,7 @@ def test_a_file_gets_its_size_even_if_the_file_system_cannot_reserve_space(
 
 
 @pytest.mark.parametrize(("number", "retried"), [(errno.EIO, False), (errno.ENOTSUP, True)])
+@not_on_windows("it imitates macOS with fcntl")
 def test_a_failed_sync_on_macos_is_only_replaced_if_the_file_system_lacks_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int, retried: bool
 ) -> None:

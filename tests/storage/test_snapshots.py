@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,6 +26,7 @@ from oarlock.raft.types import StoredSnapshot
 from oarlock.runtime.ports import SnapshotReader, SnapshotReceiver, SnapshotStorage
 from oarlock.storage import DiskSnapshots, MemoryFiles, MemorySnapshots, snapshot_file
 from oarlock.testing.snapshot_suite import SnapshotSuite, in_pieces, make_data, make_snapshot, transfer
+from tests.platforms import not_on_windows
 from tests.storage.helpers import open_files
 
 DIRECTORY = Path("/data/snapshots")
@@ -375,6 +377,7 @@ def test_after_a_failure_of_the_disk_nothing_is_damaged_or_left_over(
     assert blows_at > 5
 
 
+@not_on_windows("Wine extends a file without reserving the space")
 def test_a_lack_of_space_is_noticed_before_a_snapshot_is_received(tmp_path: Path) -> None:
     snapshots = DiskSnapshots(tmp_path / "snapshots")
     snapshots.load()
@@ -519,7 +522,7 @@ def test_unusable_directories_and_newer_formats_are_refused_in_one_line(
 ) -> None:
     file = tmp_path / "file"
     file.write_text("")
-    with pytest.raises(DataDirError, match=str(file)):
+    with pytest.raises(DataDirError, match=re.escape(str(file))):
         DiskSnapshots(file).load()
     files = MemoryFiles()
     with monkeypatch.context() as patch:

@@ -13,6 +13,7 @@ from oarlock.storage import DataDir, DiskSnapshots, DiskSpace, DiskStorage, Loop
 from oarlock.storage.files import DiskUsage
 from oarlock.storage.space import RESERVE_NAME
 from oarlock.testing.storage_suite import make_entries, store
+from tests.platforms import not_on_windows
 
 DATA = Path("/data")
 SNAPSHOTS = DATA / "snapshots"
@@ -170,6 +171,7 @@ def test_a_member_can_open_its_directory_on_a_completely_full_disk(tmp_path: Pat
     assert RESERVE_NAME not in files.list_dir(snapshots)
 
 
+@not_on_windows("snapshots are not sparse on Windows")
 def test_pages_of_zeros_in_a_snapshot_take_no_space(tmp_path: Path) -> None:
     snapshots = DiskSnapshots(tmp_path / "snapshots")
     snapshots.load()

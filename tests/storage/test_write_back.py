@@ -17,9 +17,10 @@ from oarlock.server.kv import PUT, Store
 from oarlock.server.kv.protobuf import field
 from oarlock.storage import write_back
 from oarlock.storage.write_back import WriteBack, WritebackError, changed_bytes, write_range
+from tests.platforms import not_on_windows
 from tests.polling import PATIENCE
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, not_on_windows("only the etcd server has this store")]
 
 SIZE = 4 << 20
 ENTRIES = SIZE // write_back.ENTRY_BYTES_MAX

@@ -17,7 +17,6 @@ from random import Random
 from typing import Any
 
 import pytest
-import uvloop
 
 from oarlock.errors import UsageError
 from oarlock.raft.messages import AppendEntries, Message, Propose
@@ -105,7 +104,7 @@ def test_contract_holds_on_uvloop(name: str) -> None:
             for transport in made:
                 await transport.close()
 
-    uvloop.run(main())
+    pytest.importorskip("uvloop", reason="Windows has no uvloop").run(main())
 
 
 def make_certificate(directory: Path) -> tuple[Path, Path]:
@@ -440,6 +439,7 @@ def test_messages_for_a_connection_that_has_just_ended_are_dropped_silently() ->
         await here.close()
         await there.close()
 
+    uvloop = pytest.importorskip("uvloop", reason="Windows has no uvloop")
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(main())
     assert problems == []

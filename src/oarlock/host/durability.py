@@ -13,6 +13,7 @@ from oarlock.host.unix import fcntl
 
 if sys.platform == "win32":
     from oarlock.host import windows_files
+    from oarlock.host.files import patiently
 
 FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 """The fcntl that also flushes the disk's cache on macOS, with all that was fsynced before."""
@@ -37,7 +38,8 @@ def sync(fd: int) -> None:
 def sync_directory(path: Path) -> None:
     """Make the names in a directory durable."""
     if sys.platform == "win32":
-        return windows_files.sync_and_close_directory(windows_files.open_directory(path), path)
+        # Only opening the directory can fail with these errors, so no sync is repeated.
+        return patiently(lambda: windows_files.sync_directory(path), path, windows_files.HELD)
     fd = with_descriptor(lambda: os.open(path, os.O_RDONLY | os.O_DIRECTORY))
     try:
         sync(fd)

@@ -2,11 +2,24 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, mkdtemp
 
 from oarlock.errors import UsageError
+from oarlock.host.files import remove_tree
+
+
+@contextmanager
+def scratch_directory(parent: Path, prefix: str) -> Iterator[Path]:
+    """Like `TemporaryDirectory`, which would fail on Windows if another program held one of the files."""
+    directory = Path(mkdtemp(prefix=prefix, dir=parent))
+    try:
+        yield directory
+    finally:
+        with suppress(FileNotFoundError):
+            remove_tree(directory)
 
 
 def temporary_directory(purpose: str, *fallbacks: Path) -> TemporaryDirectory[str]:

@@ -9,9 +9,10 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import struct
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from ctypes import byref
 from ctypes.wintypes import BOOL, DWORD, HANDLE, INT, LARGE_INTEGER, LPCWSTR, LPVOID
 from pathlib import Path
@@ -29,9 +30,10 @@ _ACCESS = {os.O_RDONLY: _GENERIC_READ, os.O_WRONLY: _GENERIC_WRITE, os.O_RDWR: _
 _SHARE_READ_WRITE_DELETE = 7
 _CREATE_NEW, _CREATE_ALWAYS, _OPEN_EXISTING, _OPEN_ALWAYS = 1, 2, 3, 4
 _NORMAL, _OPEN_REPARSE_POINT, _BACKUP_SEMANTICS, _DELETE_ON_CLOSE = 0x80, 0x20_0000, 0x200_0000, 0x400_0000
-_REPLACE_EXISTING, _WRITE_THROUGH = 1, 8
+_FLAG_WRITE_THROUGH = 0x8000_0000
+_REPLACE_EXISTING, _POSIX_SEMANTICS, _WRITE_THROUGH = 1, 2, 8
 _FAIL_IMMEDIATELY, _EXCLUSIVE_LOCK = 1, 2
-_FILE_END_OF_FILE_INFO = 6
+_FILE_RENAME_INFO, _FILE_END_OF_FILE_INFO, _FILE_RENAME_INFO_EX = 3, 6, 22
 _INVALID_HANDLE = HANDLE(-1).value
 
 _INVALID_FUNCTION, _ACCESS_DENIED, _SHARING_VIOLATION, _LOCK_VIOLATION, _HANDLE_EOF = 1, 5, 32, 33, 38
@@ -160,28 +162,47 @@ def sync(fd: int) -> None:
         raise _last_error()
 
 
-def open_directory(path: Path) -> int:
-    """Return a handle for `sync_and_close_directory`."""
-    try:
-        return _open_handle(path, _GENERIC_WRITE, _OPEN_EXISTING, _BACKUP_SEMANTICS)
-    except PermissionError:  # In the root of a drive, a user may only create directories.
-        return _open_handle(path, _FILE_ADD_SUBDIRECTORY, _OPEN_EXISTING, _BACKUP_SEMANTICS)
-
-
-def sync_and_close_directory(handle: int, path: Path) -> None:
+def sync_directory(path: Path) -> None:
     """Make the names in a directory durable, if its file system can do that. A network share may not."""
+    try:
+        handle = _open_handle(path, _GENERIC_WRITE, _OPEN_EXISTING, _BACKUP_SEMANTICS)
+    except PermissionError:  # In the root of a drive, a user may only create directories.
+        handle = _open_handle(path, _FILE_ADD_SUBDIRECTORY, _OPEN_EXISTING, _BACKUP_SEMANTICS)
     try:
         unsupported = (_INVALID_FUNCTION, _NOT_SUPPORTED, _INVALID_PARAMETER)
         if not _flush_file_buffers(handle) and ctypes.get_last_error() not in unsupported:
-            raise _last_error(path)
+            raise OSError(errno.EIO, _last_error().strerror, str(path))  # No caller retries this.
     finally:
         _close_handle(handle)
 
 
+@contextmanager
+def kept_renamable(path: Path) -> Iterator[None]:
+    """Create a file, and hold the right to rename it. Then nobody can open it in a way that prevents that."""
+    with ExitStack() as stack:
+        with suppress(OSError):  # Writing or renaming the file reports it.
+            stack.callback(_close_handle, _open_handle(path, _DELETE, _OPEN_ALWAYS, _NORMAL))
+        yield
+
+
 def replace(source: Path, target: Path) -> None:
-    """Like `os.replace`, and return when the change is on the disk. The target must not be open."""
-    if not _move_file(_name(source), _name(target), _REPLACE_EXISTING | _WRITE_THROUGH):
-        raise _last_error(source, target)
+    """Like `os.replace`, and return when the change is on the disk."""
+    flags = _WRITE_THROUGH if os.path.isdir(source) else _WRITE_THROUGH | _REPLACE_EXISTING
+    if _move_file(_name(source), _name(target), flags):
+        return
+    error = _last_error(source, target)
+    if error.winerror in POSSIBLY_HELD and flags & _REPLACE_EXISTING:
+        # Since Windows 10, NTFS can replace a file that is open, if its user allows deletion.
+        with suppress(OSError), _opened(source, _DELETE, _OPEN_REPARSE_POINT | _FLAG_WRITE_THROUGH) as handle:
+            if _rename(handle, target, _FILE_RENAME_INFO_EX, _REPLACE_EXISTING | _POSIX_SEMANTICS):
+                return
+    raise error
+
+
+def _rename(handle: int, target: Path, kind: int, flags: int) -> bool:
+    name = os.path.abspath(target).encode("utf-16-le", "surrogatepass")
+    request = ctypes.create_string_buffer(struct.pack("@LPL", flags, 0, len(name)) + name + bytes(8))
+    return bool(_set_information(handle, kind, request, len(request)))
 
 
 def remove(path: Path) -> None:
@@ -190,9 +211,9 @@ def remove(path: Path) -> None:
     A deleted file can keep its name until it is closed. Meanwhile it is listed, nobody can open it or create
     another one, and a power cut brings it back. So it gets another name first.
     """
-    with _opened(path, _DELETE, _DELETE_ON_CLOSE | _OPEN_REPARSE_POINT):
+    with _opened(path, _DELETE, _DELETE_ON_CLOSE | _OPEN_REPARSE_POINT) as handle:
         # If this fails, as it may on a full disk, the file is deleted under its own name.
-        _move_file(_name(path), _name(path.with_name(os.urandom(6).hex() + DELETED)), 0)
+        _rename(handle, path.with_name(os.urandom(6).hex() + DELETED), _FILE_RENAME_INFO, 0)
 
 
 def try_lock(fd: int) -> bool:

@@ -16,7 +16,7 @@ from typing import cast
 
 from oarlock.errors import CorruptSnapshot, StorageError
 from oarlock.host.clock import monotonic
-from oarlock.host.files import open_descriptor
+from oarlock.host.files import open_descriptor, remove, replace
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.machine import Capture, CaptureFailed, MachineAdapter
 from oarlock.machine.captures import Captures
@@ -164,7 +164,7 @@ def _replace(path: Path, snapshot: Snapshot, chunks: Iterable[bytes], label: Lab
     finally:
         if temporary is not None:
             with suppress(OSError):
-                temporary.unlink(missing_ok=True)
+                remove(temporary, missing_ok=True)
 
 
 def _keep_unless_continued(path: Path, snapshot: Snapshot) -> None:
@@ -180,7 +180,7 @@ def _keep_unless_continued(path: Path, snapshot: Snapshot) -> None:
     try:
         os.link(path, kept)
     except OSError:  # Some file systems have no hard links.
-        os.replace(path, kept)
+        replace(path, kept)
     _log.warning("%s was a backup of another cluster, or of a later state, so it was kept as %s", path, kept)
 
 

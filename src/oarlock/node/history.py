@@ -31,6 +31,7 @@ from msgspec.structs import replace
 from oarlock import crc32c
 from oarlock.errors import DataLost
 from oarlock.host.advice import wording
+from oarlock.host.files import FileHeld
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import MEMBERS_MAX
@@ -47,6 +48,8 @@ _log = logging.getLogger("oarlock.node")
 T = TypeVar("T")
 
 HISTORY, LANDMARKS = "HISTORY", "LANDMARKS"
+_RETRY_SECONDS = 0.1
+"""How soon the file is written again if another program has held it."""
 CONFLICT_SECONDS = 5.0
 """How long the status keeps reporting a peer's conflicting log after the peer's latest handshake. Peers
 dial at least once a second."""
@@ -205,6 +208,8 @@ class HistoryTracker:
         self._member_id = member_id
         self._history = self._stored = history
         self._store = store
+        self._retry: asyncio.TimerHandle | None = None
+        self._is_closed = False
         self._store_landmarks = store_landmarks
         self._raft: Raft | None = None
         self.peers: dict[NodeId, History] = {}
@@ -321,10 +326,23 @@ class HistoryTracker:
         if history != stored:
             try:
                 self._store(history)
+            except FileHeld:
+                if self._retry is None and not self._is_closed:
+                    self._retry = asyncio.get_running_loop().call_later(_RETRY_SECONDS, self._save_again)
             except OSError as error:  # the next handshake or term retries
                 _log.warning("cannot write %s: %s", HISTORY, error.strerror or error)
             else:
                 self._stored = history
+
+    def _save_again(self) -> None:
+        self._retry = None
+        self._save()
+
+    def close(self) -> None:
+        """Write nothing later, because the data directory is about to be unlocked."""
+        self._is_closed = True
+        if self._retry is not None:
+            self._retry.cancel()
 
     def conflicts(self) -> tuple[HistoryConflict, ...]:
         """Return the peers that were recently rejected."""

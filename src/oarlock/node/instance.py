@@ -147,6 +147,7 @@ class MemberInstance:
         self.history = self._track_history(
             directory, rules.with_incarnations(history, member_id, known), stored
         )
+        parts.callback(self.history.close)
 
         self.transport = transport = await environment.make_transport(
             cluster_id, member_id, lambda peer, seconds: self.runtime.observations.round_trip(peer, seconds)

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageError, UsageError, invariant
 from oarlock.host.advice import wording
+from oarlock.host.files import once_released
 from oarlock.node import discovery, force_new_cluster, quarantine, rules
 from oarlock.node.background_files import to_completion
 from oarlock.node.backup_lobby import BackupLobby
@@ -179,7 +180,14 @@ class Node:
             self._quarantines = quarantine.quarantines(self._files, path)
             if self._settings.force_new_cluster:
                 await apply_force_flag(path, self._environment)
-        return await self._open_eventually(None)
+
+        async def attempt() -> Runtime:
+            self._enter(State.STARTING, self._waiting)
+            return await self._open_eventually(None)
+
+        # A start uses its files on the event loop, where it cannot wait for them. It can fail at any step, as
+        # it can crash at any step.
+        return await once_released(attempt, lambda: self._application.can_reopen)
 
     async def recover(self, error: BaseException) -> Runtime | None:
         """Reopen the member after a failure. Raises like `start`.

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import errno
 import re
-import shutil
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from datetime import UTC, datetime
@@ -20,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import StorageError, WireError
+from oarlock.host.files import remove_tree
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.history import HISTORY, LANDMARKS, id_of_log, read_history
 from oarlock.node.rules import LogExtent, LossCause
@@ -152,9 +152,10 @@ def delete(files: Files, quarantine: Path) -> None:
             owner.remove(path)
         for name in (RECORD, "LOCK"):
             files.remove(quarantine / name)
-        shutil.rmtree(quarantine, ignore_errors=True)
     finally:
         held.close(clean=False)
+    with suppress(OSError):  # Only now, because Windows cannot delete a directory that has an open file.
+        remove_tree(quarantine)
 
 
 def _is_blank(extent: LogExtent | None) -> bool:

@@ -10,7 +10,6 @@ IDENTITY is moved last, so that a member never starts from a partial restore.
 
 from __future__ import annotations
 
-import shutil
 import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
@@ -19,6 +18,7 @@ from random import SystemRandom
 from typing import TypeVar
 
 from oarlock.errors import DataDirError, UsageError
+from oarlock.host.files import list_directory, remove, remove_tree
 from oarlock.node.force_new_cluster import FORCED, mark_as_restored
 from oarlock.node.history import HISTORY
 from oarlock.node.source import SOURCE
@@ -56,7 +56,7 @@ def create_directory(target: Path, build: Callable[[Path], T], label: str, besid
             raise UsageError(f"{label} {target}: is a link to {target.readlink()}, which does not exist")
         files.make_dir(target)
         _clear_unfinished(target)
-        found = [path.name for path in target.iterdir() if path.name not in ("lost+found", *beside)]
+        found = [name for name in list_directory(target) if name not in ("lost+found", *beside)]
         if found:
             raise UsageError(
                 f"{label} {target}: is not empty, but contains {min(found)}: "
@@ -67,7 +67,7 @@ def create_directory(target: Path, build: Callable[[Path], T], label: str, besid
             restored = build(target / UNFINISHED)
             for name in PARTS:
                 if name != SOURCE or (target / UNFINISHED / name).exists():  # the server needs none
-                    (target / UNFINISHED / name).rename(target / name)
+                    files.rename(target / UNFINISHED / name, target / name)
             files.sync_dir(target)
         finally:
             _clear_unfinished(target)
@@ -87,10 +87,13 @@ def _clear_unfinished(target: Path) -> None:
         return
     if target / "IDENTITY" not in target.iterdir():  # an unreadable one still marks a member's data
         for name in PARTS:
-            shutil.rmtree(target / name, ignore_errors=True)
-            with suppress(FileNotFoundError, IsADirectoryError):
-                (target / name).unlink()
-    shutil.rmtree(unfinished)
+            part = target / name
+            if part.is_dir() and not part.is_symlink():
+                with suppress(OSError):  # It may be a volume. The caller refuses whatever remains.
+                    remove_tree(part)
+            else:
+                remove(part, missing_ok=True)
+    remove_tree(unfinished)
 
 
 def begin_with(

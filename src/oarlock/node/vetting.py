@@ -29,6 +29,7 @@ from msgspec.structs import replace
 from oarlock.errors import DataLost, LogForked, StorageError, UsageError
 from oarlock.host.addresses import parse_peer_url
 from oarlock.host.advice import wording
+from oarlock.host.files import is_held, once_released
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.discovery import listed
@@ -517,13 +518,17 @@ class Vetting(HandshakePolicy):
 
     async def _wait(self, take_part: Callable[[], None], fail: Callable[[BaseException], None]) -> None:
         self._report = report = WaitingLog()
+
+        async def finish() -> None:
+            if self._lost is None:  # the last reply may also have revealed stale data
+                self._confirmed(take_part)
+                report.ends("the cluster has formed")
+
         try:
             while not await self._wait_until(lambda: not self._missing, WARN_SECONDS):
                 names = sorted(map(self._name_of, self._missing))
                 report.waits(f"waiting for {listed(names)}", self._describe_wait(is_overdue=True))
-            if self._lost is None:  # the last reply may also have revealed stale data
-                self._confirmed(take_part)
-                report.ends("the cluster has formed")
+            await once_released(finish)
         except Exception as error:
             fail(error)
 
@@ -585,7 +590,7 @@ class Vetting(HandshakePolicy):
             bound = self._record.bind(hello.sender, hello.incarnation)
         except StorageError as error:
             busy = HelloRejected(f"cannot store its incarnation: {error}", RejectionCode.BUSY)
-            return busy if hello.incarnation else accepted
+            return busy if hello.incarnation or is_held(error) else accepted
         if not hello.incarnation:
             return accepted
         if bound:

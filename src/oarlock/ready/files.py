@@ -17,6 +17,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.host.addresses import Address, advertised_urls, format_host, is_loopback, parse_peer_url
 from oarlock.host.durability import sync, sync_name
+from oarlock.host.files import open_descriptor, remove, replace
 from oarlock.host.redaction import without_secrets
 from oarlock.host.text_files import read_text
 from oarlock.library.config_files import ClientFile, MemberFile, read_file
@@ -201,7 +202,7 @@ def _with_keys(path: Path, text: str, changes: Mapping[str, Any]) -> str:
 
 def write_new(path: Path, text: str) -> None:
     """Create a file that only its owner can read. Raises `FileExistsError`."""
-    _write(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), text)
+    _write(open_descriptor(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL), text)
     sync_name(path)
 
 
@@ -223,10 +224,10 @@ def _replace(path: Path, text: str, expected: str) -> None:
             os.chmod(temporary, old.st_mode)
         if read_text(path) != expected:
             raise UsageError(f"{path} was changed by someone else meanwhile: try again")
-        os.replace(temporary, path)
+        replace(Path(temporary), path)
         sync_name(path)
     finally:
-        Path(temporary).unlink(missing_ok=True)
+        remove(Path(temporary), missing_ok=True)
 
 
 def _write(descriptor: int, text: str) -> None:

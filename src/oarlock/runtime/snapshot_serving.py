@@ -14,7 +14,7 @@ from oarlock.runtime.ports import SnapshotReader, SnapshotStorage
 
 _RESUME_SECONDS = 60.0
 """How long a snapshot is kept for a follower whose transfer was interrupted."""
-_SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+_SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EBUSY)
 """These errors say nothing about a file. They would also fail its replacement, which stops the member."""
 
 

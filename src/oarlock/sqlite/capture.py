@@ -16,6 +16,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import mkdtemp
 
+from oarlock.host.files import discard_tree, open_binary
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots.state_sums import StateSums
 from oarlock.sqlite.checksums import add_checksums
@@ -99,7 +100,7 @@ class DatabaseCapture:
             self._source.check_write_back()  # This follows the copying, to cover every page that it has read.
             check_pages(path)
             yield from self._head
-            with path.open("r+b") as file:
+            with open_binary(path, "r+b") as file:
                 while chunk := file.read(_CHUNK_BYTES):
                     self._check_progress(path, min(self.disk_bytes / 8, WAL_BYTES))
                     yield chunk
@@ -151,7 +152,7 @@ class DatabaseCapture:
                 self.copy_to(path)
                 yield path
             finally:
-                shutil.rmtree(path.parent, ignore_errors=True)
+                discard_tree(path.parent)
 
     @contextmanager
     def _reporting(self) -> Iterator[None]:

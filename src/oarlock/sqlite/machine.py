@@ -17,13 +17,14 @@ from logging import Logger
 from numbers import Number
 from pathlib import Path, PurePath
 from re import Pattern
-from tempfile import TemporaryDirectory
 from types import MethodType, NoneType
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 from uuid import UUID
 
 from oarlock.errors import StorageError, UsageError
 from oarlock.host.durability import sync, sync_name
+from oarlock.host.files import open_binary, replace
+from oarlock.host.temporary import scratch_directory
 from oarlock.machine.clock import CommandClock, running_extensions
 from oarlock.machine.declare import StateMachine, hooks_of, kind_of, upgrades_of
 from oarlock.machine.direct_calls import Transactional, nested_database_error
@@ -151,14 +152,14 @@ class SqliteMachine(StateMachine, Transactional):
         if os.path.lexists(path):
             raise StorageError(f"{path}: the file exists already: remove it, or choose another name")
         try:
-            with TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as directory:
-                (temporary := Path(directory, "copy.db")).touch(mode=0o600)
+            with scratch_directory(path.parent, f".{path.name}.") as directory:
+                (temporary := directory / "copy.db").touch(mode=0o600)
                 with closing(DatabaseCapture(self.__store.copy)) as capture:
                     capture.copy_to(temporary)
                 self.__store.copy.check_write_back()
-                with temporary.open("r+b") as file:
+                with open_binary(temporary, "r+b") as file:
                     sync(file.fileno())
-                temporary.rename(path)
+                replace(temporary, path)
             sync_name(path)
         except (OSError, CaptureFailed) as error:
             raise StorageError(f"{path}: cannot write the database: {error}") from None

@@ -7,7 +7,6 @@ is created on first use, so a client's instance has none.
 
 from __future__ import annotations
 
-import shutil
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable
@@ -16,6 +15,7 @@ from pathlib import Path
 
 from oarlock.errors import Stopped, UsageError
 from oarlock.host.durability import sync, sync_directory
+from oarlock.host.files import discard_tree, kept_renamable, open_binary, read_bytes, remove, replace
 from oarlock.sqlite.connection import Connection, disk_failure
 from oarlock.sqlite.rebuild import rebuild
 from oarlock.sqlite.schema import check_unedited, has_transaction, statements_in
@@ -76,7 +76,7 @@ class Store:
         path = data_dir / DIRECTORY / _SCHEMA
         try:
             if path.exists():
-                check_unedited(self.label, self.schema, path.read_bytes().decode(errors="replace"))
+                check_unedited(self.label, self.schema, read_bytes(path).decode(errors="replace"))
         except OSError as error:
             raise disk_failure(path, error) from error
 
@@ -93,9 +93,9 @@ class Store:
             try:
                 directory.mkdir(exist_ok=True)
                 for abandoned in {*directory.glob(f"{PREFIX}*")} - {spares}:
-                    shutil.rmtree(abandoned, ignore_errors=True)
+                    discard_tree(abandoned)
                 if is_new:
-                    (directory / _SCHEMA).unlink(missing_ok=True)
+                    remove(directory / _SCHEMA, missing_ok=True)
             except OSError as error:
                 raise disk_failure(directory, error) from error
             self.check_directory(data_dir)
@@ -117,7 +117,7 @@ class Store:
         """Create a working copy from the bytes of a database, in any thread."""
 
         def fill(path: Path) -> None:
-            with path.open("wb") as file:
+            with open_binary(path, "wb") as file:
                 file.writelines(chunks)
 
         return self._create(fill)
@@ -182,10 +182,11 @@ class Store:
 
 def _write_durably(path: Path, content: bytes) -> None:
     temporary = path.with_suffix(".tmp")
-    with temporary.open("wb") as file:
-        file.write(content)
-        file.flush()
-        sync(file.fileno())
-    temporary.replace(path)
+    with kept_renamable(temporary):
+        with open_binary(temporary, "wb") as file:
+            file.write(content)
+            file.flush()
+            sync(file.fileno())
+        replace(temporary, path)
     sync_directory(path.parent)
     sync_directory(path.parent.parent)

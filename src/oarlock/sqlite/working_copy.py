@@ -15,7 +15,6 @@ command is a savepoint. That differs from a transaction in three ways, each excl
 
 from __future__ import annotations
 
-import shutil
 import sqlite3
 import tempfile
 import threading
@@ -25,6 +24,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from oarlock.errors import DiskFailure, UsageError
+from oarlock.host.files import discard_tree, replace
 from oarlock.machine.backends.base import Pin
 from oarlock.sqlite.connection import ROWID_TOO_HIGH, Connection, Cursor, code_of, disk_failure
 from oarlock.sqlite.deferred_keys import DeferredKeys
@@ -93,13 +93,13 @@ class WorkingCopy:
             self.path = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent), DATABASE)
             self.directory = self.path.parent
             self._deletion = opened.enter_context(ExitStack())
-            self._deletion.callback(shutil.rmtree, self.directory, ignore_errors=True)
+            self._deletion.callback(discard_tree, self.directory)
             self._opened_later = opened.enter_context(ExitStack())
             self.write_back = opened.enter_context(WriteBack())
             if existing is None:
                 self.path.touch()
             else:
-                existing.rename(self.path)
+                replace(existing, self.path)
             self.write_back.watch(self.path)
             fill(self.path)
             self.writer = writer = Writer(self.path)

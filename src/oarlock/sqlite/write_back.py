@@ -9,20 +9,28 @@ from __future__ import annotations
 import os
 import sys
 import threading
+from contextlib import suppress
 from io import FileIO
 from pathlib import Path
 from typing import Self
+
+from oarlock.host.durability import sync
+from oarlock.host.files import FileHeld, open_binary, read_range
 
 
 class WriteBack:
     """Keeps files open until its last `with` block ends, because a capture can outlive its working copy.
 
     A block has to enclose its connections: closing any descriptor of a file drops SQLite's locks on it.
+
+    On Windows, it opens a file only for a moment. An open descriptor would learn nothing more there, and
+    SQLite would wait for it whenever it deletes its WAL.
     """
 
     def __init__(self) -> None:
         self._files: list[FileIO] = []
-        self._first: Path | None = None
+        self._paths: list[Path] = []
+        """The files on Windows."""
         self._users: list[None] = []
         """An item for each block. A counter would need a lock, which the garbage collector cannot take."""
         self._syncing = threading.Lock()
@@ -40,16 +48,14 @@ class WriteBack:
 
     def watch(self, path: Path) -> None:
         if sys.platform == "win32":
-            self._first = self._first or path
+            self._paths.append(path)
         else:
             self._files.append(FileIO(path, "r+"))
 
     def read(self, offset: int, size: int) -> bytes:
         """Read from the file that was watched first, without a descriptor that would have to be closed."""
-        if self._first is not None:
-            with self._first.open("rb") as file:
-                file.seek(offset)
-                return file.read(size)
+        if self._paths:
+            return read_range(self._paths[0], offset, size)
         with self._syncing:
             self._files[0].seek(offset)
             return self._files[0].read(size)
@@ -62,6 +68,10 @@ class WriteBack:
             try:
                 for file in self._files:
                     os.fsync(file.fileno())
+                for path in self._paths:
+                    # SQLite deletes its WAL with the last connection, and a held file is no lost write.
+                    with suppress(FileNotFoundError, FileHeld), open_binary(path, "r+b") as opened:
+                        sync(opened.fileno())
             except OSError as error:
                 self._error = error
                 raise

@@ -33,6 +33,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from oarlock.host.files import FileHeld, without_waiting
 from oarlock.raft.types import Index, NodeId
 from oarlock.storage.files import Files
 
@@ -156,6 +157,8 @@ class Archive:
                     return
                 if self._bytes_max and self._add(path, last_index):
                     return
+            except FileHeld:
+                raise  # The caller tries again later, so that the archive has no gap.
             except OSError as error:
                 why = "it is on another volume" if error.errno == errno.EXDEV else error.strerror
                 self._warn(f"cannot keep what was in {path.parent}: {why}")
@@ -286,7 +289,7 @@ class Archive:
                 limit = 0  # Older files are of little use without this one.
                 if is_disk_small:
                     self._warn(_NO_ROOM)
-            with suppress(FileNotFoundError):
+            with suppress(FileNotFoundError, FileHeld), without_waiting():  # The next trim tries again.
                 self._files.remove(self._directory / each.name)
         self.size += held
         return fits
@@ -303,7 +306,7 @@ class Archive:
                 continue
             if is_wanted:
                 self._warn(_NO_ROOM)
-            with suppress(FileNotFoundError):
+            with suppress(FileNotFoundError, FileHeld), without_waiting():  # The next trim tries again.
                 self._files.remove(self._directory / each.name)
         self.held = index
         return size

@@ -2,7 +2,7 @@
 
 ::
 
-    LOCK          locked with flock while a process uses the directory; contains its process ID
+    LOCK          locked while a process uses the directory; contains its process ID
     IDENTITY      format version, cluster ID and member ID; only a forced recovery changes them
     LAST_USE      the machine's boot ID when the directory was last opened, and whether it was closed cleanly;
                   without this file, the store is rebuilt
@@ -31,9 +31,9 @@ member reads its IDs from IDENTITY, because its command-line flags may be out of
 from __future__ import annotations
 
 import logging
-import shutil
+import sys
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -42,6 +42,7 @@ import msgspec
 from oarlock import crc32c
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, DataDirError, DataLost, DiskFailure, NotAvailable, StorageError
+from oarlock.host.files import FileHeld, kept_renamable, read_range, remove, remove_tree
 from oarlock.storage import space
 from oarlock.storage.archive import Archive, clear_archive
 from oarlock.storage.dirty_marker import DirtyMarkerFile, reason_to_distrust, remove_marker
@@ -331,6 +332,8 @@ class DataDir:
                 self.write("LAST_USE", LastUse(self._boot_id, True))
                 if self._marker is not None:
                     self._marker.remove()
+        except FileHeld:
+            pass  # This is like an unclean shutdown, which is always safe.
         except OSError as error:
             raise DiskFailure(
                 f"{self.path}: cannot record the clean shutdown: {error.strerror or error}"
@@ -448,13 +451,14 @@ class DataDir:
 def write_file(files: Files, directory: Path, name: str, content: msgspec.Struct) -> None:
     """Replace a small file atomically: a crash leaves the old or the new content. Raises OSError."""
     temporary = directory / (name + ".tmp")
-    file = files.create(temporary)
-    try:
-        file.pwrite(msgspec.json.encode(content) + b"\n", 0)
-        file.fdatasync()
-    finally:
-        file.close()
-    files.rename(temporary, directory / name)
+    with kept_renamable(temporary) if isinstance(files, RealFiles) else nullcontext():
+        file = files.create(temporary)
+        try:
+            file.pwrite(msgspec.json.encode(content) + b"\n", 0)
+            file.fdatasync()
+        finally:
+            file.close()
+        files.rename(temporary, directory / name)
     files.sync_dir(directory)
 
 
@@ -462,9 +466,9 @@ def clear_store(kv_dir: Path) -> None:
     """Remove everything in the store's directory, which may be a link or a separate volume."""
     for path in _store_files(kv_dir):
         if path.is_dir() and not path.is_symlink():
-            shutil.rmtree(path)
+            remove_tree(path)
         else:
-            path.unlink()
+            remove(path)
 
 
 def _store_files(kv_dir: Path) -> list[Path]:
@@ -508,6 +512,8 @@ def _read(files: Files, path: Path) -> bytes | None:
         file = files.open(path)
     except FileNotFoundError:
         return None
+    except FileHeld:  # A program that reads the file may only keep writers out.
+        return read_range(path, 0, _FILE_BYTES_MAX)
     try:
         return file.read(0, _FILE_BYTES_MAX)
     finally:
@@ -538,6 +544,8 @@ def reason_of(error: OSError) -> str:
     if not isinstance(error, PermissionError):
         return reason
     where = f" for {error.filename}" if error.filename else ""
+    if sys.platform == "win32":
+        return f"{reason}{where}. Run this as a user who may modify the directory and all files in it"
     return (
         f"{reason}{where}. Run this as the member's user, who has to own the directory and all files in it. "
         "After a start as another user, such as root, give them back with chown -R"

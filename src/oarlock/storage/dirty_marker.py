@@ -172,7 +172,9 @@ def reason_to_distrust(directory: Path, boot_id: str) -> str:
 
 def _marker_dirs() -> list[Path]:
     """Return the tmpfs directories that are private to this user."""
-    places = []
+    places: list[Path] = []
+    if fcntl is None:
+        return places  # Windows has none, so a store is only trusted after a clean shutdown.
     for parent in MEMORY:
         place = Path(parent, f"oarlock-{os.geteuid()}")
         with suppress(OSError):

@@ -21,6 +21,7 @@ from random import Random, SystemRandom
 import msgspec
 
 from oarlock.errors import DataDirError, DiskFailure, DiskFull, invariant
+from oarlock.host.files import FileHeld
 from oarlock.raft.types import CompactedPrefix, Entry, HardState, Index, Recovered
 from oarlock.storage.entry_cache import ENTRIES_KEPT
 from oarlock.storage.files import FULL, DirectoryReplaced, Files, RealFiles
@@ -403,6 +404,10 @@ def disk_failure(error: OSError, path: Path) -> DiskFailure:
     where = error.filename or path
     if error.errno in FULL:
         return DiskFull(f"{where}: the disk is out of space: free some, and start this member again")
+    if isinstance(error, FileHeld):
+        failure = DiskFailure(f"{where}: {error.strerror}, and start this member again")
+        failure.__cause__ = error
+        return failure
     if isinstance(error, DirectoryReplaced):
         return DiskFailure(
             f"{where}: {error.strerror}. That directory is unchanged: start this member again to use it"

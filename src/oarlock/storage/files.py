@@ -23,6 +23,7 @@ from oarlock.host.files import (
     list_directory,
     open_descriptor,
     positional,
+    pread_all,
     remove,
     replace,
     try_lock,
@@ -162,12 +163,7 @@ class RealFile:
         return os.fstat(self._fd).st_size
 
     def read(self, offset: int, size: int) -> bytes:
-        pieces = []
-        while size > 0 and (piece := positional.pread(self._fd, size, offset)):
-            pieces.append(piece)
-            offset += len(piece)
-            size -= len(piece)
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        return pread_all(self._fd, offset, size)
 
     def pwrite(self, data: bytes, offset: int) -> None:
         written = positional.pwrite(self._fd, data, offset)

@@ -23,11 +23,13 @@ from __future__ import annotations
 import errno
 import re
 import struct
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from oarlock import crc32c
 from oarlock.errors import CorruptLog, DataDirError, invariant
+from oarlock.host.files import FileHeld
 from oarlock.storage.files import FULL, File, Files, write_zeros
 from oarlock.storage.space import DiskSpace
 
@@ -177,4 +179,5 @@ class SegmentAllocator:
         file, self._file = self._file, None
         if file is not None:
             file.close()
-            self._files.remove(self._directory / PREPARED_NAME)
+            with suppress(FileHeld):  # The next start deletes it.
+                self._files.remove(self._directory / PREPARED_NAME)

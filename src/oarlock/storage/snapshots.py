@@ -26,6 +26,7 @@ from itertools import takewhile
 from pathlib import Path
 
 from oarlock.errors import CorruptSnapshot, DataDirError, DiskFull, StorageError, WireError, invariant
+from oarlock.host.files import FileHeld
 from oarlock.raft.types import Index, Snapshot, StoredSnapshot
 from oarlock.storage.files import FULL, File, Files, RealFiles
 from oarlock.storage.snapshot_file import (
@@ -332,8 +333,11 @@ class DiskSnapshots:
                 newest = max(self._stored, default=0)
                 wanted = {*indexes, newest}
                 for index in [index for index in self._stored if index not in wanted]:
-                    del self._stored[index]
-                    self._retire(index)
+                    found = self._stored.pop(index)
+                    try:
+                        self._retire(index)
+                    except FileHeld:
+                        self._stored[index] = found  # The next call tries again.
             with self._receiving:
                 names = self._files.list_dir(self._directory)
                 self._remove_parts(

@@ -23,6 +23,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from oarlock.host.file_system import is_remote, kind_of
+from oarlock.host.files import FileHeld
 from oarlock.storage.archive import Archive, clear_archive
 from oarlock.storage.files import FULL, Files
 
@@ -191,7 +192,7 @@ class DiskSpace:
                 self._file_bytes, self.has_reserve = size, True
             except OSError as error:
                 remove_reserve(self._files, self._directory)
-                if error.errno not in FULL:
+                if error.errno not in FULL and not isinstance(error, FileHeld):
                     raise
         return self.has_reserve
 

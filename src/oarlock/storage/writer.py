@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random
 
 from oarlock.errors import InvariantViolated, invariant
+from oarlock.host.files import FileHeld, without_waiting
 from oarlock.raft.types import CompactedPrefix, Entry, HardState, Index
 from oarlock.storage.files import FULL, File, Files, write_zeros
 from oarlock.storage.log_state import SUMMARY_BYTES, encode_base, encode_summary
@@ -129,12 +130,16 @@ class LogWriter:
             return False
         # No sync is needed: if the file reappears after a power cut, recovery deletes it.
         path = self._directory / segment_name(oldest)
-        if self._space is None or self._space.archive is None:
-            self._files.remove(path)
-        else:
-            # Whatever this segment has after the start of a later one was replaced.
-            last = min(each.covered for each in state.segments[1:] if each.covered is not None)
-            self._space.archive.retire(path, last)
+        try:
+            with without_waiting():  # Appends would wait, too.
+                if self._space is None or self._space.archive is None:
+                    self._files.remove(path)
+                else:
+                    # Whatever this segment has after the start of a later one was replaced.
+                    last = min(each.covered for each in state.segments[1:] if each.covered is not None)
+                    self._space.archive.retire(path, last)
+        except FileHeld:
+            return False  # try again after one of the next batches
         del state.segments[0]
         self._tried_preallocating = False
         return needed > oldest + 1

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from oarlock.host.files import open_descriptor, remove, replace
 from oarlock.tls.contexts import Certificates
 from oarlock.tls.pem import CERTIFICATE, read
 
@@ -204,7 +205,7 @@ def _write(
     """Write a certificate and its key atomically. Only its owner can read the key file."""
     for file, text, mode in ((key_file, _pem(key), 0o600), (certificate_file, _pem(certificate), 0o644)):
         temporary = file.with_suffix(f"{file.suffix}.new")
-        temporary.unlink(missing_ok=True)
-        with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
+        remove(temporary, missing_ok=True)
+        with os.fdopen(open_descriptor(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
             out.write(text.encode())
-        temporary.replace(file)
+        replace(temporary, file)

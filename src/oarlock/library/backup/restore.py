@@ -8,6 +8,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import cast
 
+from oarlock.host.files import open_binary
 from oarlock.library.backup.store import open_backup
 from oarlock.library.backups import BackupFile
 from oarlock.library.identity import BootstrapArguments, cluster_id, either_token
@@ -84,7 +85,7 @@ def plain_database(source: Path | str) -> Path | None:
     path = Path(str(source).removeprefix("file://"))
     with suppress(OSError):  # Opening it as a backup reports the error.
         if path.is_file():
-            with path.open("rb") as file:
+            with open_binary(path, "rb") as file:
                 return path if file.read(len(_SQLITE_MAGIC)) == _SQLITE_MAGIC else None
     return None
 

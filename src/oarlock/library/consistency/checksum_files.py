@@ -16,6 +16,7 @@ import math
 import os
 import re
 import struct
+import sys
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -26,7 +27,8 @@ from zlib import crc32
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.host.files import open_descriptor
+from oarlock.host.durability import sync_directory
+from oarlock.host.files import open_descriptor, read_bytes, remove
 from oarlock.library.versions.code_identity import Code
 from oarlock.machine import Command
 from oarlock.machine.fingerprints import SUM_BYTES
@@ -118,7 +120,7 @@ class RecordedChecksums:
 
 def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
     """Read the records of the given member, without modifying any file. Raises `OSError`."""
-    return _parse((path.read_bytes() for path in _files(directory)), owner)
+    return _parse((read_bytes(path) for path in _files(directory)), owner)
 
 
 def read_all_checksums(data_dir: Path, owner: int) -> RecordedChecksums:
@@ -127,11 +129,11 @@ def read_all_checksums(data_dir: Path, owner: int) -> RecordedChecksums:
     # In this order, a file that is being moved is not missed.
     for path in _files(data_dir / DIRECTORY):
         with suppress(FileNotFoundError):
-            current[path.name] = path.read_bytes()
+            current[path.name] = read_bytes(path)
     for each in archived_files(RealFiles(), data_dir):
         if each.owner == owner and _NAME.fullmatch(each.original):
             with suppress(FileNotFoundError):
-                archived.append(content := (data_dir / ARCHIVE / each.name).read_bytes())
+                archived.append(content := read_bytes(data_dir / ARCHIVE / each.name))
                 if each.original in current and content.startswith(current[each.original]):
                     del current[each.original]  # It has just been moved.
     # The names do not give the order, because they begin anew once the checksums have been removed.
@@ -168,7 +170,7 @@ def _parse(contents: Iterable[bytes], owner: int) -> RecordedChecksums:
 def remove_checksums(directory: Path) -> None:
     """Delete all records, oldest first. Raises `OSError`."""
     for path in _files(directory):
-        path.unlink()
+        remove(path)
 
 
 class ChecksumFiles:
@@ -272,18 +274,14 @@ class ChecksumFiles:
         with suppress(OSError):
             while is_due and self._unsynced:
                 self._unsynced_bytes, self._calls_until_sync = 0, _SYNC_CALLS
-                descriptor = os.open(self._unsynced.pop(), os.O_RDONLY)
-                try:
-                    os.fsync(descriptor)
-                finally:
-                    os.close(descriptor)
+                _sync(self._unsynced.pop())
             paths = _files(self._directory)
             for path, following in pairwise(paths):
                 last = int(following.stem, 16) - 1
                 if last > covered or path == self._path:
                     continue
                 if self._archive is None:
-                    path.unlink()
+                    remove(path)
                 else:
                     self._archive.retire(path, last)
 
@@ -320,9 +318,20 @@ class ChecksumFiles:
         self._path, self._size = self._directory / f"{self._last + 1:016x}.sums", 0
         for path in _files(self._directory):
             if path > self._path:  # An earlier member has left this file.
-                path.unlink()
+                remove(path)
         self._unsynced.add(self._directory)
         return open_descriptor(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+
+
+def _sync(path: Path) -> None:
+    """Sync a file or a directory. Windows can only do that with the right to write."""
+    if sys.platform == "win32" and path.is_dir():
+        return sync_directory(path)
+    descriptor = open_descriptor(path, os.O_WRONLY if sys.platform == "win32" else os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _files(directory: Path) -> list[Path]:

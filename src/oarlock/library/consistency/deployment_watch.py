@@ -10,12 +10,14 @@ that it could only repair afterwards.
 from __future__ import annotations
 
 import logging
+import os
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.host import files
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import DIRECTORY
 from oarlock.library.consistency.checksum_messages import Deployed
@@ -72,7 +74,9 @@ class DeploymentWatch:
             self._began_at = 0
         if self._path is not None:
             with suppress(OSError, *DECODE_ERRORS):  # The other members know of the deployment, too.
-                self._stored = msgspec.json.decode(await in_thread(self._path.read_bytes), type=_Record)
+                self._stored = msgspec.json.decode(
+                    await in_thread(files.read_bytes, self._path), type=_Record
+                )
         if self._stored is not None:
             self._began_at, self._may_differ = 0, self._stored.deployed.may_differ
             if self._stored.code == self._machine.code.whole:
@@ -118,10 +122,10 @@ class DeploymentWatch:
 
 def _write(path: Path, record: _Record | None) -> None:
     if record is None:
-        path.unlink(missing_ok=True)
+        files.remove(path, missing_ok=True)
         return
     path.parent.mkdir(exist_ok=True)
     temporary = path.with_suffix(".tmp")
-    temporary.touch(0o600)
-    temporary.write_bytes(msgspec.json.encode(record))
-    temporary.replace(path)
+    with open(files.open_descriptor(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC), "wb") as file:
+        file.write(msgspec.json.encode(record))
+    files.replace(temporary, path)

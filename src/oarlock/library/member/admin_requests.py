@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from oarlock.errors import DataDirError, OarlockError, with_code
+from oarlock.host.files import read_bytes, remove
 from oarlock.library.in_thread import in_thread
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import unusable
@@ -58,7 +59,7 @@ def response_to(data_dir: Path, request: str, timeout: float) -> str:
     done, began = path.with_suffix(".done"), time.monotonic()
     try:
         path.touch()
-        while not (done.exists() and (response := done.read_bytes()[:_RESPONSE_BYTES_MAX]).endswith(b"\n")):
+        while not (done.exists() and (response := read_bytes(done)[:_RESPONSE_BYTES_MAX]).endswith(b"\n")):
             waited = time.monotonic() - began
             if waited > _VALID_SECONDS and path.exists():
                 raise OarlockError(
@@ -74,7 +75,7 @@ def response_to(data_dir: Path, request: str, timeout: float) -> str:
     finally:
         for each in (path, done):
             with suppress(OSError):
-                each.unlink()
+                remove(each)
     text = response.decode(errors="replace").strip()
     if text == _UNSUPPORTED:
         raise with_code(OarlockError(text), "unsupported_request")
@@ -101,7 +102,7 @@ def _collect(data_dir: Path) -> list[Path]:
     for path in [data_dir / name for name in os.listdir(data_dir) if _NAME.fullmatch(name)]:
         fresh = time.time() - path.stat().st_mtime < _VALID_SECONDS
         if path.suffix == ".order" or not fresh:
-            path.unlink()
+            remove(path)
         if path.suffix == ".order" and fresh:
             found.append(path)
     return found

@@ -7,10 +7,11 @@ import sqlite3
 from collections.abc import Iterable
 from contextlib import closing
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from oarlock.errors import DECODE_ERRORS, StorageError, UsageError
 from oarlock.host.durability import sync, sync_name
+from oarlock.host.files import open_binary, replace
+from oarlock.host.temporary import scratch_directory
 from oarlock.sqlite.backend import split_snapshot
 from oarlock.sqlite.connection import connect
 from oarlock.sqlite.plain.source import SUFFIXES
@@ -31,9 +32,9 @@ def export(snapshot: Iterable[bytes], path: Path) -> None:
     except DECODE_ERRORS as error:
         raise UsageError(f"cannot write this state as a SQLite file: {error}") from None
     try:
-        with TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as directory:
-            (temporary := Path(directory, "copy.db")).touch(mode=0o600)
-            with temporary.open("wb") as file:
+        with scratch_directory(path.parent, f".{path.name}.") as directory:
+            (temporary := directory / "copy.db").touch(mode=0o600)
+            with open_binary(temporary, "wb") as file:
                 unfinished = head.fragment_bytes
                 for chunk in chunks:
                     file.write(chunk[unfinished:])
@@ -43,7 +44,7 @@ def export(snapshot: Iterable[bytes], path: Path) -> None:
                     write_version_view(database, head.version, head.schema)
                 sync(file.fileno())
             check_unused(path)
-            temporary.rename(path)
+            replace(temporary, path)
         sync_name(path)
     except (OSError, sqlite3.Error) as error:
         raise StorageError(f"{path}: cannot write the database: {error}") from None

@@ -10,10 +10,11 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import cast
 
 from oarlock.errors import StorageError, UsageError
+from oarlock.host.files import open_binary, remove
+from oarlock.host.temporary import scratch_directory
 from oarlock.machine import CaptureFailed, Command, MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.extensions import encode_enable
@@ -45,21 +46,21 @@ def imported(path: Path, machine: object, parent: Path) -> Iterator[tuple[str, I
             "machine=Blog(), or --machine blog:Blog"
         )
     with (
-        TemporaryDirectory(prefix=PREFIX, dir=parent) as directory,
+        scratch_directory(parent, PREFIX) as directory,
         closing(MachineAdapter(_unused_twin(machine))) as adapter,
     ):
-        backend, rows = cast(SqliteBackend, adapter.backend), Path(directory, "rows.db")
-        backend.open(directory, is_new=True)
+        backend, rows = cast(SqliteBackend, adapter.backend), directory / "rows.db"
+        backend.open(str(directory), is_new=True)
         try:
-            with private_copy(path, Path(directory)) as source:
+            with private_copy(path, directory) as source:
                 _take_version_of(path, source, adapter)
                 check_rows(path, source)
                 digest = copy_database(source, rows)
                 view = read_version_view(source, backend.store.schema)
                 warn_of_changes(path, source, is_export=view is not None and view.is_intact)
-            with rows.open("rb") as file:
+            with open_binary(rows, "rb") as file:
                 backend.store.replace(backend.store.load(iter(lambda: file.read(1 << 20), b"")))
-            rows.unlink()
+            remove(rows)
             with closing(adapter.capture()) as capture:
                 yield f"{adapter.version} {digest}", capture.chunks()
         except (OSError, UnicodeError, sqlite3.Error, CaptureFailed) as error:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from oarlock.errors import StorageError, UsageError
+from oarlock.host.files import remove
 from oarlock.sqlite.connection import ROWID_LIMIT, ROWID_TOO_HIGH, connect
 from oarlock.sqlite.plain.version_view import definitions_in
 from oarlock.sqlite.schema import OWN_NUMBERS, Table, quoted, shadow_tables, tables_of
@@ -38,7 +39,7 @@ def private_copy(path: Path, directory: Path) -> Iterator[sqlite3.Connection]:
         if copy.stat().st_size % page_bytes:  # SQLite would read the missing bytes as zeros.
             raise StorageError(f"{path}: the database is damaged: its last page is incomplete")
         yield database
-    copy.unlink()
+    remove(copy)
 
 
 def _modifications(path: Path) -> dict[str, tuple[int, int]]:

@@ -1,0 +1,243 @@
+"""Tests that only Windows can run: what happens while a file is open elsewhere."""
+
+from __future__ import annotations
+
+import _winapi
+import asyncio
+import ctypes
+import os
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+import oarlock
+from oarlock.errors import StorageError
+from oarlock.host import files, windows_files
+from oarlock.host.files import FileHeld
+from oarlock.library.consistency.checksum_files import ChecksumFiles, read_checksums
+from oarlock.machine.fingerprints import SUM_BYTES
+from oarlock.raft.types import Configuration, Entry, Snapshot
+from oarlock.server.processes import PortReservation
+from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, RealFiles
+from oarlock.storage.segment import segment_number
+
+SHARE_READ, SHARE_WRITE = 1, 2
+
+
+def hold(path: Path, sharing: int) -> int:
+    return _winapi.CreateFile(str(path), _winapi.GENERIC_READ, sharing, 0, _winapi.OPEN_EXISTING, 0, 0)
+
+
+@contextmanager
+def held(path: Path, sharing: int = SHARE_READ) -> Iterator[None]:
+    handle = hold(path, sharing)
+    try:
+        yield
+    finally:
+        _winapi.CloseHandle(handle)
+
+
+def newest(directory: Path, pattern: str) -> Path:
+    return max(directory.glob(pattern))
+
+
+async def until(condition) -> None:
+    async with asyncio.timeout(60):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    (tmp_path / "other").write_bytes(b"other")
+    (tmp_path / "file").write_bytes(b"file")
+    return tmp_path / "file"
+
+
+CALLS = {
+    "open": lambda path: RealFiles().open(path).close(),
+    "create": lambda path: RealFiles().create(path).close(),
+    "rename": lambda path: RealFiles().rename(path, path.with_name("new")),
+    "replace": lambda path: RealFiles().rename(path.with_name("other"), path),
+    "remove": lambda path: RealFiles().remove(path),
+    "remove_tree": lambda path: files.remove_tree(path.parent),
+}
+each_call = pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
+
+
+@each_call
+def test_a_call_waits_for_a_held_file(file: Path, call, monkeypatch: pytest.MonkeyPatch) -> None:
+    handles = [hold(file, SHARE_READ)]
+    monkeypatch.setattr(time, "sleep", lambda _: handles and _winapi.CloseHandle(handles.pop()))
+    call(file)
+    assert not handles
+
+
+@each_call
+def test_the_wait_is_bounded(file: Path, call, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files, "HELD_SECONDS", 0.05)
+    with held(file), pytest.raises(FileHeld, match="virus scanner"):
+        call(file)
+    assert file.read_bytes() == b"file"
+
+
+@each_call
+async def test_the_event_loop_never_waits(file: Path, call, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "sleep", lambda _: pytest.fail("it has slept"))
+    with held(file), pytest.raises(FileHeld):
+        call(file)
+
+
+def test_a_deleted_file_stays_readable_and_frees_its_name(file: Path) -> None:
+    real = RealFiles()
+    with closing(real.open(file)) as old:
+        real.remove(file)
+        assert real.list_dir(file.parent) == ["other"]
+        with closing(real.create(file)) as new:
+            new.pwrite(b"new", 0)
+        assert old.read(0, 9) == b"file"
+    assert sorted(os.listdir(file.parent)) == ["file", "other"]
+    assert file.read_bytes() == b"new"
+
+
+def test_a_deleted_file_that_a_power_cut_has_left_is_cleared_away(tmp_path: Path) -> None:
+    (tmp_path / f"1{windows_files.DELETED}").touch()
+    assert RealFiles().list_dir(tmp_path) == os.listdir(tmp_path) == []
+
+
+def test_nobody_can_keep_a_temporary_file_from_being_renamed(tmp_path: Path) -> None:
+    with files.kept_renamable(tmp_path / "new"):
+        with pytest.raises(PermissionError):
+            hold(tmp_path / "new", SHARE_READ | SHARE_WRITE)
+        files.replace(tmp_path / "new", tmp_path / "final")
+
+
+def test_a_directory_is_flushed_and_a_failure_is_not_retried(tmp_path: Path, monkeypatch) -> None:
+    results, flush = [], windows_files._flush_file_buffers
+
+    def flush_once(handle: int) -> int:
+        results.append(0 if results else flush(handle))
+        ctypes.set_last_error(33)  # An open would be repeated after this error.
+        return results[-1]
+
+    monkeypatch.setattr(windows_files, "_flush_file_buffers", flush_once)
+    RealFiles().sync_dir(tmp_path)
+    with pytest.raises(OSError, match="Errno 5"):
+        RealFiles().sync_dir(tmp_path)
+    assert results == [1, 0]
+
+
+def test_offsets_beyond_four_gigabytes_reach_the_system(file: Path) -> None:
+    with closing(RealFiles().open(file)) as opened:
+        assert opened.read(1 << 32, 4) == b""
+
+
+def test_checksums_are_stored_unchanged_and_old_files_are_deleted(tmp_path: Path) -> None:
+    sums = (b"\n\r\n\x1a" * SUM_BYTES)[:SUM_BYTES]
+    stored = ChecksumFiles(tmp_path / "sums", 1, 0)
+    for index in (1, 2):
+        stored.add_results(index, sums)
+        stored.close()
+    stored.tidy(1)
+    assert list(read_checksums(tmp_path / "sums", 1).results) == [(2, sums)]
+
+
+async def test_appends_go_on_while_an_old_segment_is_held(tmp_path: Path) -> None:
+    def segments() -> list[Path]:
+        return sorted(path for path in tmp_path.iterdir() if segment_number(path.name) is not None)
+
+    async def append(index: int) -> None:
+        done = asyncio.get_running_loop().create_future()
+        log.append(None, [Entry(index, 1, data=bytes(20_000))], done.set_result)
+        assert await done is None
+
+    log = DiskStorage(tmp_path, segment_bytes=64 << 10)
+    log.load()
+    for index in range(1, 20):
+        await append(index)
+    with held(oldest := segments()[0]):
+        log.compact(15)
+        for index in range(20, 24):
+            await append(index)
+        assert oldest.exists()
+    await append(24)
+    await until(lambda: not oldest.exists())
+    await log.close()
+
+
+def test_a_held_snapshot_is_deleted_later(tmp_path: Path) -> None:
+    snapshots = DiskSnapshots(tmp_path)
+    snapshots.load()
+    for index in (1, 2):
+        snapshots.write(Snapshot(index, 1, Configuration()), [b"state"])
+    with held(oldest := min(tmp_path.iterdir())), files.without_waiting():
+        snapshots.keep([])
+    snapshots.keep([])
+    assert not oldest.exists()
+
+
+class Tables(oarlock.SqliteMachine):
+    schema = "create table items (key integer)"
+
+    @oarlock.command
+    def add(self) -> int:
+        self.db.execute("insert into items values (1)")
+        return self.db.execute("select count(*) from items").fetchone()[0]
+
+
+def member_in(path: Path) -> oarlock.Replica:
+    with closing(PortReservation()) as ports:
+        url = f"http://127.0.0.1:{ports.take()}"
+    return oarlock.Replica(Tables(), name="a", data_dir=path, initial_cluster={"a": url})
+
+
+async def add(path: Path) -> int:
+    async with member_in(path) as replica:
+        return await replica.submit(Tables.add)
+
+
+@pytest.mark.parametrize("name", ["LAST_USE", "LOCK", "wal/*.log"])
+async def test_a_start_waits_without_blocking_the_event_loop(tmp_path: Path, name: str, monkeypatch) -> None:
+    assert await add(tmp_path) == 1
+    refusals, construct = [], FileHeld.__init__
+    monkeypatch.setattr(FileHeld, "__init__", lambda *arguments: refusals.append(construct(*arguments)))
+    with held(newest(tmp_path, name)):
+        start = asyncio.create_task(add(tmp_path))
+        await until(lambda: len(refusals) > 2 or start.done())
+    assert await start == 2
+
+
+async def test_a_start_gives_up_with_the_way_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    await add(tmp_path)
+    monkeypatch.setattr(files, "HELD_SECONDS", 0.2)
+    with held(tmp_path / "LAST_USE"), pytest.raises(StorageError, match=r"LAST_USE .* virus scanner"):
+        await add(tmp_path)
+    assert await add(tmp_path) == 2
+
+
+async def test_a_stop_does_not_depend_on_a_held_file(tmp_path: Path) -> None:
+    async with member_in(tmp_path) as replica:
+        await replica.submit(Tables.add)
+        handle = hold(tmp_path / "LAST_USE", SHARE_READ)
+    _winapi.CloseHandle(handle)
+    assert await add(tmp_path) == 2
+
+
+def test_a_held_identity_can_be_read_on_the_event_loop(tmp_path: Path) -> None:
+    DataDir.open(tmp_path, cluster_id=1, member_id=2).close(clean=True)
+    with held(tmp_path / "IDENTITY"), files.without_waiting():
+        assert DataDir.identity(tmp_path).ids == (1, 2)
+
+
+def test_a_held_directory_is_discarded_in_the_background(file: Path) -> None:
+    with held(file):
+        files.discard_tree(file.parent)
+        assert file.exists()
+        threads = [each for each in threading.enumerate() if each.name == "oarlock-discard"]
+    for thread in threads:
+        thread.join()
+    assert not file.parent.exists()
