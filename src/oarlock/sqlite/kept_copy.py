@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import gc
 import os
-import shutil
 import sqlite3
 import sys
 import time
@@ -22,6 +21,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.host.durability import sync, sync_directory
+from oarlock.host.files import discard_tree, open_binary, remove
 from oarlock.sqlite.connection import code_of, connect
 from oarlock.sqlite.file_check import Extent
 from oarlock.sqlite.working_copy import DATABASE, PREFIX, WorkingCopy
@@ -73,24 +73,24 @@ class KeptCopy(NamedTuple):
 
     def verify_front(self) -> None:
         """Raise `OSError` if the beginning of the file is damaged. Blocks."""
-        with (self.directory / DATABASE).open("rb") as file:
+        with open_binary(self.directory / DATABASE, "rb") as file:
             self.marker.front.verify(partial(_read, file))
 
     def release(self) -> Path:
         """Remove the marker durably, and return the database, which may then change. Raises `OSError`."""
-        (self.directory / MARKER).unlink()
+        remove(self.directory / MARKER)
         sync_directory(self.directory)
         return self.directory / DATABASE
 
     def delete(self) -> None:
-        shutil.rmtree(self.directory, ignore_errors=True)
+        discard_tree(self.directory)
 
 
 def find_kept(parent: Path, engine: str) -> KeptCopy | None:
     """Return the copy that the same SQLite has left in a directory, if it is intact. This changes nothing."""
     with suppress(OSError, ValueError, *DECODE_ERRORS):
         [path] = parent.glob(f"{PREFIX}*/{MARKER}")
-        with path.open("rb") as file:
+        with open_binary(path, "rb") as file:
             kept = KeptCopy(path.parent, msgspec.json.decode(file.read(_MARKER_BYTES_MAX), type=_Marker))
         if kept.marker.engine == engine and kept.is_unchanged():
             return kept
@@ -113,15 +113,15 @@ def keep(copy: WorkingCopy, snapshot: str, engine: str) -> None:
         if copy.failure is not None or copy.is_in_doubt:  # A query may have ended meanwhile.
             raise OSError("it may be damaged")
         for other in {*copy.directory.iterdir()} - {copy.path}:
-            other.unlink()
+            remove(other)
         _backdate_and_sync(copy.path)
-        with (copy.directory / MARKER).open("xb") as file:
+        with open_binary(copy.directory / MARKER, "xb") as file:
             file.write(msgspec.json.encode(_Marker(snapshot, engine, _state_of(copy.path), front, rest)))
             file.flush()
             sync(file.fileno())
         sync_directory(copy.directory)
     except BaseException:
-        shutil.rmtree(copy.directory, ignore_errors=True)
+        discard_tree(copy.directory)
         raise
 
 
@@ -149,7 +149,7 @@ def _make_plain(path: Path) -> None:
 def _backdate_and_sync(path: Path) -> None:
     modified = path.stat().st_mtime_ns - _BACKDATED_NANOSECONDS
     os.utime(path, ns=(modified, modified))
-    with path.open("r+b") as file:
+    with open_binary(path, "r+b") as file:
         sync(file.fileno())
 
 
@@ -159,6 +159,6 @@ def _read(file: BinaryIO, offset: int, size: int) -> bytes:
 
 
 def _state_of(path: Path) -> _FileState:
-    with path.open("rb") as file:
+    with open_binary(path, "rb") as file:
         status = os.fstat(file.fileno())
         return _FileState(status.st_size, status.st_mtime_ns, file.read(_HEADER_BYTES))

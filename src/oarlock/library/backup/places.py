@@ -13,6 +13,7 @@ from urllib.parse import quote, unquote
 
 from oarlock.errors import OarlockError, StorageError, UsageError
 from oarlock.host.concurrency.threads import has_greenlets
+from oarlock.host.files import list_directory, open_binary
 from oarlock.host.redaction import without_passwords
 from oarlock.library.backup import s3
 from oarlock.storage.files import RealFiles, drop_cache
@@ -138,13 +139,13 @@ class _Directory:
         if not os.path.lexists(self._path):
             self._path.parent.stat()  # A share that is not mounted must not look empty.
             return []
-        return os.listdir(self._path)
+        return list_directory(self._path)
 
     def size(self, name: str) -> int:
         return (self._path / name).stat().st_size
 
     def read(self, name: str, offset: int, size: int) -> bytes:
-        with (self._path / name).open("rb") as file:
+        with open_binary(self._path / name, "rb") as file:
             file.seek(offset)
             return file.read(size)
 
@@ -176,7 +177,7 @@ class _Directory:
         self._files.sync_dir(self._path)
 
     def remove(self, name: str) -> None:
-        (self._path / name).unlink()
+        self._files.remove(self._path / name)
 
     def close(self) -> None:
         """Nothing stays open between two calls."""
