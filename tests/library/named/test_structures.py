@@ -26,7 +26,7 @@ from oarlock.batteries import Full, List
 from oarlock.library.named.client.values import Values
 from oarlock.library.named.state import kinds, registry
 from oarlock.library.named.state.kinds import ITEM_BYTES
-from oarlock.library.named.state.queue_kind import STAMP
+from oarlock.library.named.state.queue_kind import TIMESTAMP
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.serving import waits
 from oarlock.machine import Command, MachineAdapter, encode_call
@@ -270,7 +270,7 @@ def expected_size(machine, name, level):
         items = [(len(key), value) for key, value in machine.dict_copy(name).items()]
     else:
         stored = found.schemas.complete_all(entry.item for entry in found.battery.snapshot().entries)
-        items = [(STAMP.size, each[STAMP.size :]) for each in stored]
+        items = [(TIMESTAMP.size, each[TIMESTAMP.size :]) for each in stored]
     schemas = [msgspec.msgpack.decode(value)[1] for _, value in items if value[:1] == b"\x93"]
     schemas += [b"" for _, value in items if value[-1:] == b"\xc1"]
     assert sorted(found.schemas.table.values()) == sorted({*schemas})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from oarlock.library.named.client.values import Values
-from oarlock.library.named.state.queue_kind import STAMP
+from oarlock.library.named.state.queue_kind import TIMESTAMP
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine import Command, MachineAdapter
 from tests.machine.snapshots.format_5 import ADD, EVENT, JOURNAL, NAMED, Event, Journal, call
@@ -40,7 +40,7 @@ def test_a_snapshot_of_named_structures_opens_with_its_schemas():
     assert (Values(int).decode(items.pop("number"), ""), items.pop("opaque")) == (5, b"\xc1")
     assert (machine.counter_copy("hits"), machine.set_copy("seen")) == ({"ann": 2}, {"ånn"})
     jobs = apply(adapter, call("queue_get", "jobs")).item, *machine.queue_dead_letters("jobs")
-    values = *items.values(), *(each[STAMP.size :] for each in jobs)
+    values = *items.values(), *(each[TIMESTAMP.size :] for each in jobs)
     assert [repr(events.decode(each, "")) for each in values] == [repr(EVENT)] * 4
     for token in (1002, 1003):
         assert apply(adapter, call("queue_done", "jobs", token)) is True
