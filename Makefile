@@ -79,13 +79,13 @@ $(WINDOWS)/.ready: $(READY)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --target $(WINDOWS)/python/Lib/site-packages \
 	  --platform win_amd64 --python-version 3.11 --only-binary=:all: cryptography==42.0.8 bcrypt==4.1.3 colorama tzdata \
 	  $$(sed -n '/^# Run-time/,/^# Tests/p' requirements/dev.txt | grep -vE '#|uvloop|crypt|fastcrc') \
-	  $$(grep -E '^(alembic|attrs|hypothesis|pytest(-asyncio|-timeout)?|pyyaml|sqlalchemy)==' requirements/dev.txt)
+	  $$(grep -E '^(alembic|attrs|django(-tasks|-stubs-ext)?|hypothesis|pytest(-asyncio|-timeout)?|pyyaml|sqlalchemy)==' requirements/dev.txt)
 	@touch $@
 
 windows: $(WINDOWS)/.ready ## Install the Windows build of Python, for scripts/wine-python. Needs micromamba.
 
-wine: $(WINDOWS)/.ready ## Run the clients, the lab and the fixture on a Windows Python. Needs wine and micromamba.
-	WINDOWS=$(WINDOWS) $(PYTEST) tests/systems/wine.py
+wine: windows compiled ## Run a short trial on the Windows build of Python. RELEASE=1 runs all portable tests. Needs wine.
+	$(PYTEST) -s tests/systems/wine.py
 
 celery: $(READY) ## Fetch Celery's and kombu's own tests, and run them on Redis and on Oarlock. Needs redis-server.
 	$(BIN)/python scripts/celery_suites.py

@@ -56,27 +56,37 @@ jobs:
       - run: make demo test
 
   windows:
-    name: Windows
+    name: Windows, Python ${{ matrix.python }}
     runs-on: windows-2025
-    timeout-minutes: 15
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"] # Before 3.13, the clock advances in steps of 16 ms.
     steps:
+      - run: git config --global core.autocrlf false
       - uses: actions/checkout@v7
         with:
+          fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
-      - run: pip install --constraint requirements/dev.txt . pytest
-      - run: python -m pytest tests/systems/programs/alone.py
+          python-version: ${{ matrix.python }}
+      - run: >-
+          pip install --constraint requirements/dev.txt --editable . alembic attrs django django-tasks dnspython fsspec
+          hypothesis pytest pytest-asyncio pytest-timeout sqlalchemy tzdata
+      - run: python -m pytest -q -rsfE "@tests/systems/windows_release.txt"
+        env:
+          RELEASE: "1"
 
   wine:
-    name: Windows clients, Linux members
+    name: Wine, also together with members on Linux
     runs-on: ubuntu-24.04
-    timeout-minutes: 20
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v7
         with:
+          fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/prepare
-      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends wine wine64
-      - run: make wine
+      - run: .ci/run release wine

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import runpy
 import subprocess
@@ -22,7 +23,7 @@ def test_the_demo_keeps_every_ticket_through_both_kills() -> None:
     story = r"Killing the leader, (\w).* (\w), (\w) are selling.*Killing all three.*have all [\d,]+ tickets"
     killed, *others = re.search(story, done.stdout.replace("a, b, c", "all"), re.DOTALL).groups()
     assert {killed, *others} == {"a", "b", "c"}
-    assert "examples/box_office.py" in done.stdout
+    assert os.path.join("examples", "box_office.py") in done.stdout
 
 
 @pytest.mark.parametrize(

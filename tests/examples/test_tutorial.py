@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import signal
 import socket
 import subprocess
 import sys
@@ -17,6 +16,7 @@ import pytest
 
 from oarlock import cli
 from oarlock.server.processes import PortReservation
+from tests.ctrl_c import OWN_CONSOLE, press_ctrl_c
 from tests.polling import PATIENCE, insist
 from tests.setups.replica import in_setup
 from tests.setups.setup import Setup
@@ -38,6 +38,14 @@ def submit_once(replica, *call):
             pass
 """
 """Replaces `submit`, whose result is lost if a busy machine causes an election just then."""
+
+
+def create_secret(directory: Path) -> None:
+    """Run the tutorial's command for this system."""
+    command = blocks(TUTORIAL, "sh")[0]
+    if sys.platform == "win32":
+        command = f'"{sys.executable}" ' + re.search(r"`python (-c .*?)`", TUTORIAL.read_text())[1]
+    subprocess.run(command, shell=True, cwd=directory, check=True)
 
 
 class Terminals:
@@ -69,6 +77,7 @@ class Terminals:
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=log,
+                creationflags=OWN_CONSOLE,
             )
 
     def kill(self, name: str) -> None:
@@ -142,7 +151,7 @@ def test_the_votes_survive_the_leader_and_reach_a_fourth_member(
     terminals: Terminals, capsys: pytest.CaptureFixture[str]
 ) -> None:
     [program] = blocks(TUTORIAL, "python")
-    create_secret, start_three, doctor, start_fourth = blocks(TUTORIAL, "sh")
+    _, start_three, doctor, start_fourth = blocks(TUTORIAL, "sh")
     first, after_kill, finding, after_restart, on_fourth = blocks(TUTORIAL, "text")
     commands = dict(zip("abc", start_three.splitlines(), strict=True))
 
@@ -157,7 +166,7 @@ def test_the_votes_survive_the_leader_and_reach_a_fourth_member(
         return re.fullmatch(pattern, terminals.answers(name)[-1])[1]
 
     terminals.save("votes.py", program)
-    subprocess.run(create_secret, shell=True, cwd=terminals.directory, check=True)
+    create_secret(terminals.directory)
     for command in commands.values():
         terminals.start(command)
     terminals.type("a", "tea")
@@ -207,7 +216,7 @@ def test_a_mistake_at_the_start_of_the_tutorial_gets_one_line(
 ) -> None:
     (tmp_path / "votes.py").write_text(blocks(TUTORIAL, "python")[0])
     if way_out != "openssl rand":
-        subprocess.run(blocks(TUTORIAL, "sh")[0], shell=True, cwd=tmp_path, check=True)
+        create_secret(tmp_path)
     command = [sys.executable, "votes.py", *arguments.split()]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE)
     [line] = ended.stderr.splitlines()
@@ -223,16 +232,16 @@ def test_ctrl_c_ends_a_member_without_a_traceback(terminals: Terminals, page: Pa
     name = arguments[0]
     log = terminals.directory / f"{name}.log"
     terminals.save("program.py", blocks(page, "python")[0])
-    subprocess.run(blocks(TUTORIAL, "sh")[0], shell=True, cwd=terminals.directory, check=True)
+    create_secret(terminals.directory)
     terminals.start(f"python program.py {arguments}")
 
     def waits_for_the_others() -> None:
         assert log.read_text()
 
     insist(waits_for_the_others)
-    terminals.processes[name].send_signal(signal.SIGINT)
+    press_ctrl_c(terminals.processes[name])
     # If the signal arrives just before Python blocks in a read, it is only handled once that read ends.
-    with contextlib.suppress(BrokenPipeError):
+    with contextlib.suppress(OSError):
         os.write(terminals.processes[name].stdin.fileno(), b"\n")
     assert terminals.processes[name].wait(PATIENCE) == 0, log.read_text()
     assert "Traceback" not in log.read_text()

@@ -154,3 +154,22 @@ def test_the_only_voter_reads_without_a_lease() -> None:
     raft.timeout(raft.deadline)
     sent(raft)
     assert served_at_once(raft, raft.now)
+
+
+def test_6_4_1_a_leader_whose_clock_may_be_a_step_behind_ends_its_lease_a_step_earlier() -> None:
+    raft = leading(0.0, clock_step=0.02)
+    began = raft.now
+    assert served_at_once(raft, began + 0.87)
+    assert not served_at_once(raft, began + 0.89)
+
+
+def test_6_4_1_a_voter_whose_clock_may_have_been_a_step_behind_waits_a_step_longer() -> None:
+    raft = core(term=2, lease_reads=True, clock_step=0.5)
+    for _ in range(20):
+        raft.step(AppendEntries(2, 2, 1, 1, 1, 1), 5.0)
+        assert raft.deadline >= 6.5
+    sent(raft)
+    raft.step(PreVote(4, 3, 1, 99, 6), 6.4)
+    assert [reply.granted for reply in sent(raft)] == [False]
+    raft.step(PreVote(4, 3, 1, 99, 6), 6.6)
+    assert [reply.granted for reply in sent(raft)] == [True]

@@ -269,3 +269,16 @@ async def test_reads_that_timed_out_are_forgotten_while_nothing_can_be_applied()
         world.reply(0)
         await asyncio.sleep(0.1)
     assert len(world.reads._confirmed) <= 11
+
+
+async def test_a_coarse_clock_does_not_make_the_state_look_fresher_than_it_is(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("oarlock.host.clock._STEP", 0.25)
+    world = World()
+    world.committed = world.applied = 1
+    world.add()
+    world.reads.ask(cast(Raft, world), 10.0)
+    world.confirm(0)
+    world.reply(0)
+    assert world.reads.fresh_at == 9.75

@@ -10,6 +10,7 @@ A shared member costs a new interpreter, so each test runs in only one of the sh
 
 from __future__ import annotations
 
+import sys
 import zlib
 from collections.abc import Iterator
 
@@ -29,6 +30,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     excluded = {name for each in test.iter_markers("not_with") for name in each.args}
     if not marker.kwargs.get("sqlite"):
         excluded.add("sqlite")
+    if sys.platform == "win32":
+        excluded.add("shared")
     # Switching a setting off, instead of dropping its setups, keeps the pairs of the other settings.
     off = dict.fromkeys(excluded | ({"standby"} if "build" in excluded else set()), False)
     setups = dict.fromkeys(each._replace(**off) for each in PAIRS)

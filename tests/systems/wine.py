@@ -1,4 +1,8 @@
-"""`make wine`: runs `programs/` on a Windows Python, against members on Linux that require TLS."""
+"""`make wine`: runs tests on the Windows build of Python.
+
+The tests in `windows_trial.txt` take less than three minutes. `RELEASE=1` runs those in `windows_release.txt`
+instead, as the workflow's job for real Windows does, and clients against members on Linux that require TLS.
+"""
 
 from __future__ import annotations
 
@@ -6,38 +10,33 @@ import asyncio
 import os
 import re
 import subprocess
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 from oarlock.cli import run
 from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import OARLOCK, MemberProcess, PortReservation, ProcessCluster, http_get
+from tests.settings import RELEASE
 from tests.systems.test_systems import HERE, PYTEST
 
-WINDOWS = Path(os.environ["WINDOWS"])
-ENVIRONMENT = {
-    "WINEPREFIX": str(WINDOWS / "prefix"),
-    "WINEDEBUG": "-all",
-    "WINEDLLOVERRIDES": "mscoree,mshtml=",  # Wine would offer to download them
-    "PYTHONPATH": f"{HERE.parents[1] / 'src'}",
-    "OARLOCK_COMMAND_TIMEOUT": "60s",
-}
+ROOT = HERE.parents[1]
+WINE_PYTHON = ROOT / "scripts/wine-python"
 
 
-async def run_on_windows(program: str, directory: Path, **clusters: list[MemberProcess]) -> None:
-    """Run a file of tests, and kill a cluster's leader when the program asks for it."""
-    endpoints = ",".join(member.endpoint for member in clusters.get("servers", ()))
+async def run_on_windows(arguments: Sequence[str], directory: Path, **clusters: list[MemberProcess]) -> None:
+    """Run Python, and kill a cluster's leader when the program asks for it."""
+    environment = {"OARLOCK_COMMAND_TIMEOUT": "60s"}
+    if "servers" in clusters:
+        environment["OARLOCK_ENDPOINTS"] = ",".join(member.endpoint for member in clusters["servers"])
     process = await asyncio.create_subprocess_exec(
-        *(
-            "wine",
-            WINDOWS / "python/python.exe",
-            *PYTEST,
-            "--basetemp=temporary",
-            f"Z:{HERE}/programs/{program}",
-        ),
+        WINE_PYTHON,
+        *arguments,
         cwd=directory,
-        env={**os.environ, **ENVIRONMENT, "OARLOCK_ENDPOINTS": endpoints},
+        env=os.environ | environment,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -75,10 +74,13 @@ def ready_members(directory: Path, ports: PortReservation) -> list[MemberProcess
     ]
 
 
-async def test_the_lab_and_the_fixture_work(tmp_path: Path) -> None:
-    await run_on_windows("alone.py", tmp_path)
+@pytest.mark.timeout(3600)  # Each of those tests has a timeout of its own.
+async def test_the_portable_tests_pass(tmp_path: Path) -> None:
+    tests = f"@tests/systems/windows_{'release' if RELEASE else 'trial'}.txt"
+    await run_on_windows(["-m", "pytest", "-q", "-rsfE", f"--basetemp=Z:{tmp_path}/basetemp", tests], ROOT)
 
 
+@pytest.mark.skipif(not RELEASE, reason="only with RELEASE=1")
 async def test_clients_and_commands_work_with_tls_and_survive_the_leader(tmp_path: Path) -> None:
     with closing(PortReservation()) as ports, ExitStack() as stack:
         library = ready_members(tmp_path / "cluster", ports)
@@ -87,6 +89,7 @@ async def test_clients_and_commands_work_with_tls_and_survive_the_leader(tmp_pat
             stack.callback(member.kill)
         async with ProcessCluster(tmp_path, tls=DemoCertificates(tmp_path)) as servers:
             await asyncio.gather(*(member.wait_ready() for member in library))
-            await run_on_windows("clients.py", tmp_path, servers=servers.members, library=library)
+            arguments = [*PYTEST, "--basetemp=temporary", f"Z:{HERE}/programs/clients.py"]
+            await run_on_windows(arguments, tmp_path, servers=servers.members, library=library)
     for file in ("saved.db", "piped.db", "backup"):
         assert run(["inspect", str(tmp_path / file)]) == 0

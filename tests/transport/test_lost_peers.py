@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import signal
 import socket
@@ -23,8 +24,9 @@ from tests.polling import comes_true, until
 from tests.transport.test_tcp import closing, member_of, started, status_with
 
 PROGRAM = Path(__file__).with_name("peer_process.py")
-NOBODY_LISTENS = "Connect call failed"
-"""asyncio's message for a connection that the other machine refuses."""
+NOBODY_LISTENS = f"[Errno {errno.ECONNREFUSED}]"
+"""Part of the message for a connection that the other machine refuses."""
+pauses_a_process = pytest.mark.skipif(sys.platform == "win32", reason="Windows lacks SIGSTOP")
 NO_FAMILY = 99
 """A family of addresses that no machine supports."""
 
@@ -88,7 +90,7 @@ def endless_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.processes
 async def test_a_killed_process_is_reported_lost_at_once_and_only_once(endless_back_off: None) -> None:
     async with one_with_calls() as (one, lost), peer_process(one) as peer:
-        peer.signal(signal.SIGKILL)
+        peer.process.kill()
         assert await lost.wait_for(1) == [2]
         await asyncio.sleep(0.3)
         assert lost.values == [2]
@@ -96,6 +98,7 @@ async def test_a_killed_process_is_reported_lost_at_once_and_only_once(endless_b
 
 
 @pytest.mark.processes
+@pauses_a_process
 async def test_suspended_process_is_not_lost_and_gets_its_queued_messages_when_it_resumes() -> None:
     """After SIGSTOP, the connections stay open, but the process does not read."""
     one, lost = await started(1, 1, queue_bytes_max=1 << 20), CallRecorder()
@@ -123,7 +126,7 @@ async def test_process_that_returns_at_another_address_can_be_lost_again() -> No
     async with one_with_calls() as (one, lost):
         for count in (1, 2):
             async with peer_process(one) as peer:
-                peer.signal(signal.SIGKILL)
+                peer.process.kill()
                 await lost.wait_for(count)
         assert lost.values == [2, 2]
 
@@ -363,6 +366,7 @@ async def test_a_name_is_refused_if_all_its_usable_addresses_refuse(
 
 @pytest.mark.processes
 @pytest.mark.parametrize("megabytes", [0, 40], ids=["idle", "with full buffers"])
+@pauses_a_process
 async def test_probes_tell_a_paused_process_from_a_running_and_a_dead_one(megabytes: int) -> None:
     async def keeps_reporting(is_paused: bool, times: int) -> None:
         for _ in range(times):
@@ -375,11 +379,12 @@ async def test_probes_tell_a_paused_process_from_a_running_and_a_dead_one(megaby
         for number in range(megabytes):
             one.send(GROUP, [Propose(term=1, sender=1, to=2, batch=number, commands=(bytes(1 << 20),))])
         await comes_true(lambda: keeps_reporting(True, 10))
-        peer.signal(signal.SIGKILL)
+        peer.process.kill()
         await comes_true(lambda: keeps_reporting(False, 3))
 
 
 @pytest.mark.processes
+@pauses_a_process
 async def test_a_connection_ends_if_only_a_kernel_or_a_proxy_acknowledges_it() -> None:
     async with one_with_calls() as (one, _), peer_process(one) as peer:
         link = one._links[2]
@@ -390,5 +395,5 @@ async def test_a_connection_ends_if_only_a_kernel_or_a_proxy_acknowledges_it() -
             one._drop_silent_peers()
         await status_with(one, 2, connected=False)
         assert not link.status.has_exited
-        peer.signal(signal.SIGKILL)
+        peer.process.kill()
         await until(lambda: link.status.has_exited)

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from oarlock.host.clock import clock_step
 from oarlock.raft.types import Member, NodeId
 from oarlock.transport import rtt_probe
 from oarlock.transport.dialing import REVERSE_BYTES_MAX
@@ -26,7 +27,7 @@ async def test_every_round_trip_is_reported_and_the_next_one_starts(monkeypatch:
         one.set_members(1, [member_of(two)])
         await until(lambda: len(measured) >= 3)
         assert {peer for peer, _ in measured} == {2}
-        assert all(0 < seconds < 20 for _, seconds in measured)
+        assert all(-clock_step() < seconds < 20 for _, seconds in measured)
 
 
 async def test_an_unexpected_echo_ends_the_connection() -> None:

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import msgspec
 import pytest
-import uvloop
 
+from oarlock.host.concurrency.runner import fastest_runner
 from oarlock.raft.types import Member
 from oarlock.testing.transport_suite import GROUP, Inbox, TransportSuite, probe
 from oarlock.tls import Certificates, client_context, server_context
@@ -45,7 +45,8 @@ def test_contract_holds_over_tls(name: str, authority: Authority) -> None:
             for transport in made:
                 await transport.close()
 
-    uvloop.run(main())
+    with fastest_runner() as runner:
+        runner.run(main())
 
 
 def _stranger(authority: Authority, directory: Path) -> Certificates:

@@ -69,8 +69,9 @@ class AcceptingPort:
         while True:
             try:
                 accepted, _ = await self._loop.sock_accept(listener)
-                # Without the protocol's number, asyncio would leave Nagle's algorithm on.
-                raw = ProactorSocket(accepted.family, accepted.type, socket.IPPROTO_TCP, accepted.detach())
+                # On Windows, asyncio leaves Nagle's algorithm on for accepted sockets.
+                accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                raw = ProactorSocket(accepted.family, accepted.type, fileno=accepted.detach())
                 await self._loop.connect_accepted_socket(self._factory, raw)
             except OSError as error:
                 _log.debug("cannot accept a connection: %s", error)

@@ -17,8 +17,7 @@ from oarlock.cli import run
 from oarlock.lab.examples import EXAMPLES
 from oarlock.server.processes import PortReservation
 
-on_windows = pytest.mark.skipif(os.name != "nt", reason="only Windows lacks durable members")
-on_unix = pytest.mark.skipif(os.name == "nt", reason="needs a durable member")
+on_unix = pytest.mark.skipif(os.name == "nt", reason="checks the calls of macOS, or needs the etcd server")
 
 
 def replica(data_dir, port, **options):
@@ -67,6 +66,7 @@ def test_a_member_runs_in_memory(port):
         assert member.snapshot()
 
 
+@pytest.mark.processes
 def test_the_lab_opens_a_browser_plays_and_ends_with_ctrl_c(monkeypatch):
     pages = []
 
@@ -93,17 +93,6 @@ def test_the_lab_opens_a_browser_plays_and_ends_with_ctrl_c(monkeypatch):
     assert len(pages) == 4
     assert json.loads(pages[2])["events"]
     assert "â€" not in "".join(pages)  # UTF-8 that was read in Windows' default encoding
-
-
-@on_windows
-def test_what_needs_a_data_directory_points_to_wsl(tmp_path, port, capsys, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    for shared in (False, True):
-        with pytest.raises(oarlock.UsageError, match="use WSL"):
-            replica("data", port, shared=shared).start()
-    for command in (["serve"], ["demo"], ["replica", "serve"], ["hashkv", __file__], ["sim", "run"]):
-        assert run(command) != 0
-        assert "use WSL" in capsys.readouterr().err
 
 
 @on_unix
