@@ -8,7 +8,6 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -76,6 +75,8 @@ class Notes(oarlock.SqliteMachine):
 
 def assert_is_unharmed(leader: Leader, how: str = "sql") -> None:
     leader.adapter.executor.should_stop = False
+    # A member applies entries before its next batch, while it still has the exceptions of the last one.
+    assert leader.adapter.backend.store.copy.writer.run("select count(*) from notes") == [(2,)]
     count = leader.submit(Notes.add, "next")
     assert leader.submit(Notes.churn, how, 1) is None
     assert leader.submit(Notes.run, ["delete from notes where id > 2"]) is None
@@ -174,10 +175,11 @@ def test_no_exception_arrives_after_the_function() -> None:
     def run_until_interrupted(times: int) -> None:
         try:
             while times:
-                times -= 1
-                with suppress(Interrupted):
-                    interrupter.run(lambda: time.sleep(0), lambda: True)
-                    times += 1
+                try:
+                    interrupter.run(lambda: time.sleep(0.0001), lambda: True)
+                except Interrupted:
+                    times -= 1
+                time.sleep(0.0001)
         finally:
             is_over.set()
 
