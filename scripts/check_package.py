@@ -29,7 +29,7 @@ ROOT = Path(__file__).resolve().parent.parent
 DEVELOPMENT_PACKAGES = Path(sysconfig.get_path("purelib"))
 LIGHT = ("msgspec", "google-crc32c")
 """The only dependencies of `Replica`, the batteries and `storm`, as listed in docs/guide/install.md."""
-EXTRAS = ("backups", "celery", "discovery", "django", "sqlalchemy")
+EXTRAS = ("backups", "celery", "discovery", "django", "flask", "sqlalchemy")
 IS_OLDEST_PYTHON = sys.version_info[:2] == (3, 11)
 INDEPENDENT = ("lab", "linearizability", "model", "raft", "runtime", "sim", "test_architecture.py")
 """The lanes leave out these tests, whose code uses a dependency only in ways that the others cover."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
+from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
@@ -99,11 +100,18 @@ class PlainBank:
         return dict(self.raw.execute("select name, cents from accounts"))
 
 
-@pytest.mark.parametrize("seed", range(seed_or(0), seed_or(0) + (40 if NIGHTLY else 4)))
+SEEDS = range(seed_or(0), seed_or(0) + (40 if NIGHTLY else 4))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
 def test_each_call_does_what_it_does_with_a_new_session_or_is_refused(seed: int, tmp_path: Path) -> None:
+    compare_with_plain_file(Teller, seed, tmp_path)
+
+
+def compare_with_plain_file(new_teller: Callable[..., Teller], seed: int, tmp_path: Path) -> None:
     dice, outcomes = Random(seed), Counter[str]()
     options = {"autoflush": seed % 2 == 0, "expire_on_commit": seed % 4 < 2}
-    teller, plain = Teller(**options), PlainBank(tmp_path / "plain.db", options)
+    teller, plain = new_teller(**options), PlainBank(tmp_path / "plain.db", options)
     with closing(plain.raw):
         for _ in range(150):
             if dice.random() < 0.2:
