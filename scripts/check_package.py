@@ -2,7 +2,8 @@
 
 There are two lanes. One has the newest dependencies that pip resolves, and the other the lowest that
 pyproject.toml declares. Both run the demo and a growing store. The newest also runs the guides' programs with
-only the two dependencies that a replica needs.
+only the two dependencies that a replica needs. The lowest also runs the tests of `oarlock.flask`, which uses
+private attributes of SQLAlchemy.
 
 With `--full`, both also run the tests of `make test` that a dependency can affect, and the newest runs
 `benchmarks/cliffs.py`. It leaves out the tests if its versions are those on which `make test` runs anyway.
@@ -182,8 +183,8 @@ def export(commit: str, to: Path) -> Path:
     return to
 
 
-def run_tests(python: Path) -> None:
-    """Run the first tier of the tests on what is installed for an interpreter.
+def run_tests(python: Path, *selection: str) -> None:
+    """Run some tests, by default the first tier, on what is installed for an interpreter.
 
     The test tools come from the development environment, which is last on the path. So it hides neither the
     wheel nor its dependencies.
@@ -194,8 +195,9 @@ def run_tests(python: Path) -> None:
     if not imported.startswith(str(packages)):
         sys.exit(f"the tests would import {imported.strip()} instead of the wheel")
     ignored = [f"--ignore=tests/{each}" for each in (*INDEPENDENT, *FOREIGN_STUBS)]
-    options = ("-q", "-n", "2", "--dist", "worksteal", "-p", "no:cacheprovider", "--tier", "first")
-    print(run(python, "-m", "pytest", *options, *ignored, cwd=ROOT).splitlines()[-1])
+    options = ("-q", "-n", "2", "--dist", "worksteal", "-p", "no:cacheprovider")
+    selection = selection or ("--tier", "first")
+    print(run(python, "-m", "pytest", *options, *selection, *ignored, cwd=ROOT).splitlines()[-1])
 
 
 def check_newest(wheel: Path, directory: Path, *, is_full: bool) -> None:
@@ -226,6 +228,7 @@ def check_lowest(wheel: Path, directory: Path, *, is_full: bool) -> None:
     python = new_environment(directory / "lowest")
     install(python, "--only-binary=:all:", wheel, *lowest_versions())
     try_server(python, directory)
+    run_tests(python, "tests/flask", "-m", "not peers and not processes")
     if is_full:
         run_tests(python)
 
