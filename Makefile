@@ -85,7 +85,7 @@ $(WINDOWS)/.ready: $(READY)
 windows: $(WINDOWS)/.ready ## Install the Windows build of Python, for scripts/wine-python. Needs micromamba.
 
 wine: windows compiled ## Run a short trial on the Windows build of Python. RELEASE=1 runs all portable tests. Needs wine.
-	$(PYTEST) -s tests/systems/wine.py
+	$(PYTEST) -s tests/systems/wine.py $(if $(RELEASE),tests/systems/wine_kills.py)
 
 celery: $(READY) ## Fetch Celery's and kombu's own tests, and run them on Redis and on Oarlock. Needs redis-server.
 	$(BIN)/python scripts/celery_suites.py

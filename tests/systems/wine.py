@@ -23,6 +23,8 @@ from oarlock.server.processes import OARLOCK, MemberProcess, PortReservation, Pr
 from tests.settings import RELEASE
 from tests.systems.test_systems import HERE, PYTEST
 
+pytestmark = pytest.mark.processes
+
 ROOT = HERE.parents[1]
 WINE_PYTHON = ROOT / "scripts/wine-python"
 

@@ -17,6 +17,7 @@ from oarlock.transport import TcpTransport, dialing, inbound, tcp
 from oarlock.wire.framing import FrameKind, FrameReader, encode_frame
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, decode_handshake, encode_handshake
 from oarlock.wire.messages import encode_messages
+from tests.platforms import not_on_windows
 from tests.polling import until
 from tests.transport.test_tcp import closing, member_of, started, status_with
 
@@ -264,6 +265,7 @@ async def test_second_connection_of_a_peer_replaces_the_first(victim: Victim) ->
     second.close()
 
 
+@not_on_windows("its event loop has a buffer of 64 KiB for each connection")
 async def test_many_unfinished_frames_use_little_memory(victim: Victim) -> None:
     tracemalloc.start()
     try:

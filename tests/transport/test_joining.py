@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -117,7 +118,7 @@ async def test_refusal_has_the_answer_of_every_address(gone: str) -> None:
             await ask_to_join([gone, here], ["http://10.9.9.9:2380"], "d")
     text = str(caught.value)
     assert "\n" not in text
-    assert f"{gone}: [Errno 111]" in text
+    assert f"{gone}: [Errno {errno.ECONNREFUSED}]" in text
     assert f"{here}: no member with the peer URL http://10.9.9.9:2380: add it first" in text
 
 

@@ -20,13 +20,14 @@ from oarlock.raft.types import Member
 from oarlock.testing.transport_suite import GROUP, CallRecorder, Inbox, probe
 from oarlock.transport import TcpTransport, dialing, outbound
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, encode_handshake
+from tests.platforms import not_on_windows
 from tests.polling import comes_true, until
 from tests.transport.test_tcp import closing, member_of, started, status_with
 
 PROGRAM = Path(__file__).with_name("peer_process.py")
 NOBODY_LISTENS = f"[Errno {errno.ECONNREFUSED}]"
 """Part of the message for a connection that the other machine refuses."""
-pauses_a_process = pytest.mark.skipif(sys.platform == "win32", reason="Windows lacks SIGSTOP")
+pauses_a_process = not_on_windows("it pauses a process with SIGSTOP")
 NO_FAMILY = 99
 """A family of addresses that no machine supports."""
 
