@@ -111,7 +111,7 @@ PLANTED = [
         "another outcome|has had no effect",
     ),
     (
-        Mutation("draft_is_committed", "rule 4", Draft.__exit__, '"rollback"', '"commit"'),
+        Mutation("draft_is_committed", "rule 4", Draft.__exit__, "roll_back()", 'run("commit")'),
         "another outcome|different states",
     ),
     (
