@@ -76,8 +76,8 @@ def _warn_once(machine: SqliteMachine, name: str, place: str) -> None:
         is_upgrade = kind_of(getattr(type(machine), name)) == "upgrade"
         warnings[topic] = text = (
             f"{store.label}.{name} has committed through another engine ({place}), whose rows are not "
-            "replicated: bind its session to engine(self). With Flask-SQLAlchemy, set "
-            "`db.engines[None] = engine(self)`"
+            "replicated: bind its session to engine(self). With Flask-SQLAlchemy, use a FlaskMachine, "
+            "and the URL sqlite+oarlock://"
         ) + (". Alembic's env.py has to use that engine, instead of creating one" if is_upgrade else "")
         _log.warning("%s", text)
 
