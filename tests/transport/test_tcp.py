@@ -23,6 +23,7 @@ from oarlock.raft.messages import AppendEntries, Message, Propose
 from oarlock.raft.types import Entry, EntryKind, Member
 from oarlock.testing.transport_suite import GROUP, FakeSnapshotStore, Inbox, TransportSuite, probe
 from oarlock.transport import PeerStatus, TcpTransport, outbound, tcp
+from tests.platforms import not_on_windows
 from tests.polling import until
 from tests.raft.alone import acknowledge, established, sent
 
@@ -189,6 +190,7 @@ async def test_connection_that_is_accepted_just_before_the_close_is_closed_too(i
             assert caller.recv(1) == b"", "it is closed without another loop iteration"
 
 
+@not_on_windows("it lists the sockets in /proc")
 async def test_no_socket_is_left_open_after_the_close() -> None:
     before = open_sockets()
     one, two = await started(1, 1), await started(1, 2)
