@@ -11,6 +11,7 @@ import os
 import shutil
 import stat
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -29,7 +30,7 @@ from tests.polling import until
 from tests.sqlite.cluster import Cluster, close_without_snapshot
 from tests.sqlite.members import Bank
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="needs Linux")]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc")]
 
 STEPS = ("fsync", "fdatasync", "rename", "replace", "unlink", "rmdir", "utime")
 

@@ -21,6 +21,7 @@ from oarlock.sqlite.keeper import SqliteKeeper
 from oarlock.sqlite.kept_copy import MARKER
 from oarlock.sqlite.store import Store
 from oarlock.storage import DiskSnapshots
+from tests.platforms import not_on_windows
 from tests.polling import PATIENCE, until
 from tests.sqlite.cluster import Cluster, close_without_snapshot
 from tests.sqlite.members import Bank, Script
@@ -497,6 +498,7 @@ async def test_another_sqlite_warns_only_if_it_runs_a_statement_again(
 
 
 @pytest.mark.processes
+@not_on_windows("shared=True is refused there")
 async def test_the_last_worker_says_that_it_waits_for_the_snapshot(
     cluster: Cluster, tmp_path: Path, caplog: Any
 ) -> None:
