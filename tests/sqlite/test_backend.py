@@ -21,6 +21,7 @@ from oarlock.machine import CaptureFailed, encode_in_session, encode_open
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.versions import NewerVersion, encode_switch
 from oarlock.sqlite.checksums import add_checksums
+from tests.platforms import not_on_windows
 from tests.sqlite.members import Bank, IndexedBank, Member, Script, SharingScript
 
 FORMAT_3 = Path(__file__).with_name("format-3.snapshot.gz")
@@ -316,9 +317,17 @@ def lose_a_write(monkeypatch: pytest.MonkeyPatch, data_dir: Path, name: str) -> 
 
     original = os.fsync
     monkeypatch.setattr(os, "fsync", fsync)
+    monkeypatch.setattr("oarlock.sqlite.write_back.sync", lambda fd: os.fsync(fd))  # for Windows
 
 
-@pytest.mark.parametrize("name", ["state.db", "state.db-wal", "state.db-shm"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "state.db",
+        "state.db-wal",
+        pytest.param("state.db-shm", marks=not_on_windows("Wine hides the inode of a mapped file")),
+    ],
+)
 def test_a_lost_write_gets_into_no_snapshot_and_stops_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:

@@ -13,6 +13,7 @@ import pytest
 
 from oarlock.server.processes import PortReservation
 from oarlock.sim import storm
+from tests.platforms import not_on_windows
 from tests.polling import insist
 from tests.test_docs import ROOT, blocks
 
@@ -45,6 +46,7 @@ def run_until_exported(directory: Path, number: int) -> None:
 
 @pytest.mark.processes
 @pytest.mark.parametrize("builds", [(None, None), ("old", "new")], ids=["shared", "build+shared"])
+@not_on_windows("shared=True is refused there")
 def test_the_exporter_continues_after_a_kill_and_an_upgrade(
     tmp_path: Path, builds: tuple[str | None, ...]
 ) -> None:

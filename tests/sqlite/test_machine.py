@@ -14,6 +14,7 @@ from oarlock import CommandFailed, UsageError
 from oarlock.batteries import Counter
 from oarlock.machine import at_version
 from oarlock.sim import storm
+from tests.platforms import not_on_windows
 from tests.sqlite.members import Bank, IndexedBank, Member, Script
 
 
@@ -110,6 +111,7 @@ def test_only_a_dump_in_place_of_the_schema_gets_the_advice_to_move_the_file_in(
 
 
 @pytest.mark.processes
+@not_on_windows("Windows has no fork")
 def test_a_forked_child_leaves_the_database_alone() -> None:
     member = Member(Bank())
     if not (child := os.fork()):

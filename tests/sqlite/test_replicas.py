@@ -22,6 +22,7 @@ from oarlock.library.backups import write_backup
 from oarlock.library.member import snapshot_timing
 from oarlock.library.past.past import Past
 from oarlock.storage.files import DiskUsage, RealFiles
+from tests.platforms import not_on_windows
 from tests.polling import PATIENCE, until
 from tests.settings import seed_or
 from tests.sqlite.cluster import Cluster, close_without_snapshot
@@ -272,6 +273,7 @@ async def test_a_member_works_until_the_process_exits_and_leaves_no_files(
 
 
 @pytest.mark.peers
+@not_on_windows("it mounts a small volume")
 def test_a_bank_survives_kills_full_disks_and_a_migration(tmp_path: Path) -> None:
     program = [sys.executable, "-m", "tests.sqlite.bank_under_faults", tmp_path, str(seed_or(1)), "1"]
     subprocess.run(["unshare", "--mount", "--map-root-user", *program], cwd=ROOT, check=True, timeout=300)

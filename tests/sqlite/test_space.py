@@ -20,6 +20,7 @@ from oarlock.machine import CaptureFailed
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite import rebuild, space
 from tests.older_release import RELEASE_0_7, environment_of
+from tests.platforms import not_on_windows
 from tests.polling import PATIENCE
 from tests.sqlite.members import Bank, IndexedBank, Member, Script
 from tests.sqlite.test_backend import FORMAT_3
@@ -183,6 +184,7 @@ def test_the_previous_release_has_the_same_results_checksums_and_snapshots(
     ("is_old", "mebibytes", "sql"),
     [(False, 90, "delete from events where rowid > 0"), (True, 300, "delete from events")],
 )
+@not_on_windows("it mounts a small volume")
 def test_a_database_that_took_a_third_of_its_volume_recovers(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, is_old: bool, mebibytes: int, sql: str
 ) -> None:

@@ -252,7 +252,9 @@ class RealFiles:
         for directory, locked in self._locked.copy().items():  # other threads may change it
             if path.is_relative_to(directory):
                 with suppress(FileNotFoundError):
-                    if not os.path.samestat(os.stat(directory), locked):
+                    found = os.stat(directory)
+                    # On Windows, the inode is 0 if Python could not open the directory.
+                    if found.st_ino and locked.st_ino and not os.path.samestat(found, locked):
                         raise DirectoryReplaced(directory)
 
     def open(self, path: Path) -> RealFile:

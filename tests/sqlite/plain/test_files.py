@@ -13,6 +13,7 @@ from oarlock.library.backups import read_backup
 from oarlock.library.past.replay import newest_snapshot
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite.plain.exporting import export
+from tests.platforms import WINDOWS
 from tests.sqlite.members import Follower, Leader, Script
 
 pytestmark = pytest.mark.slow
@@ -54,6 +55,8 @@ QUERIES = [
     *(f"select rowid, * from {each}" for each in ("posts", "tags", "sqlite_sequence", "search('oars')")),
     *("select * from settings", "select * from titles order by 1", "pragma user_version"),
 ]
+ODD_NAME = "blog#.db" if WINDOWS else "blog?#.db"
+"""These characters would be special in a URI."""
 
 
 @pytest.fixture(autouse=True)
@@ -61,7 +64,7 @@ def _in_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def write(script=Blog.schema + ROWS, name="blog?#.db"):
+def write(script=Blog.schema + ROWS, name=ODD_NAME):
     with closing(sqlite3.connect(name)) as database:
         database.executescript(f"pragma synchronous = off; {script}")
     return Path(name)
@@ -121,9 +124,12 @@ def test_a_crashed_program_leaves_its_committed_rows_and_its_files_stay_untouche
         for name in ("live.db", f"live.db{suffix}"):
             Path(shutil.copy(name, crashed)).chmod(0o400)
     crashed.chmod(0o500)
-    Path("link").symlink_to(crashed / "live.db")
+    source = crashed / "live.db"
+    if not WINDOWS:
+        Path("link").symlink_to(source)
+        source = Path("link")
     before = {each: each.read_bytes() for each in crashed.iterdir()}
-    assert contents(move_out(move_in("link"))) == contents("live.db")
+    assert contents(move_out(move_in(source))) == contents("live.db")
     assert {each: each.read_bytes() for each in crashed.iterdir()} == before
     crashed.chmod(0o700)
 
