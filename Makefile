@@ -79,7 +79,7 @@ $(WINDOWS)/.ready: $(READY)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --target $(WINDOWS)/python/Lib/site-packages \
 	  --platform win_amd64 --python-version 3.11 --only-binary=:all: cryptography==42.0.8 bcrypt==4.1.3 colorama tzdata \
 	  $$(sed -n '/^# Run-time/,/^# Tests/p' requirements/dev.txt | grep -vE '#|uvloop|crypt|fastcrc') \
-	  $$(grep -E '^(alembic|attrs|django(-tasks|-stubs-ext)?|hypothesis|pytest(-asyncio|-timeout)?|pyyaml|sqlalchemy)==' requirements/dev.txt)
+	  $$(grep -E '^(alembic|attrs|django(-tasks|-stubs-ext)?|gevent|hypothesis|pytest(-asyncio|-timeout)?|pyyaml|sqlalchemy)==' requirements/dev.txt)
 	@touch $@
 
 windows: $(WINDOWS)/.ready ## Install the Windows build of Python, for scripts/wine-python. Needs micromamba.

@@ -74,7 +74,7 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: >-
           pip install --constraint requirements/dev.txt --editable . alembic attrs django django-tasks dnspython fsspec
-          hypothesis pytest pytest-asyncio pytest-timeout sqlalchemy tzdata
+          gevent hypothesis pytest pytest-asyncio pytest-timeout sqlalchemy tzdata
       - run: python -m pytest -q -rsfE "@tests/systems/windows_release.txt"
         env:
           RELEASE: "1"

@@ -38,6 +38,17 @@ try:
 except KeyboardInterrupt:
     print("closed")
 """
+GEVENT_MEMBER = """
+from gevent import monkey
+monkey.patch_all()
+
+import sys, oarlock.sync
+from oarlock.batteries import Counter
+
+options = {"data_dir": "data", "initial_cluster": sys.argv[1], "request_timeout": 60}
+with oarlock.sync.Replica(Counter[str](), name="a", **options) as member:
+    print(member.submit(Counter.add, "oars"))
+"""
 
 
 @pytest.fixture
@@ -102,6 +113,12 @@ def test_blocking_members_have_room_for_more_sockets_than_a_selector(ports):
                 client = stack.enter_context(socket.create_connection((HOST, monitor), PATIENCE))
                 client.sendall(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n")
                 assert client.recv(4096).startswith(b"HTTP/1.1 ")
+
+
+def test_a_blocking_member_runs_under_gevent(tmp_path, ports):
+    command = [sys.executable, "-c", GEVENT_MEMBER, f"a=http://{HOST}:{ports.take()}"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=2 * PATIENCE)
+    assert done.stdout == "1\n", done.stderr
 
 
 def test_ctrl_c_closes_a_member_on_asyncio(tmp_path, ports):

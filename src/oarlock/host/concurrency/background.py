@@ -35,13 +35,7 @@ _PAUSE_SECONDS = 1.0
 _log = logging.getLogger("oarlock.sync")
 
 
-if sys.platform == "win32":  # There, a selector fails with more than 512 sockets.
-    _DefaultLoop = asyncio.ProactorEventLoop
-else:
-    _DefaultLoop = asyncio.SelectorEventLoop
-
-
-class _Loop(_DefaultLoop):
+class _Loop(asyncio.BaseEventLoop):
     """An event loop that can still resolve host names after the main thread has exited.
 
     A standard event loop cannot resolve names after the main thread has exited, because name resolution needs
@@ -72,6 +66,21 @@ class _Loop(_DefaultLoop):
         except RuntimeError:  # Python starts no threads during interpreter shutdown
             work()
         return asyncio.wrap_future(result, loop=self)
+
+
+class _SelectorLoop(_Loop, asyncio.SelectorEventLoop):
+    pass
+
+
+def _new_loop() -> _Loop:
+    # On Windows, a selector fails with more than 512 sockets. But a proactor never yields to gevent.
+    if sys.platform == "win32" and not has_greenlets():
+
+        class ProactorLoop(_Loop, asyncio.ProactorEventLoop):
+            pass
+
+        return ProactorLoop()
+    return _SelectorLoop()
 
 
 class _Background:
@@ -130,7 +139,7 @@ def _start() -> asyncio.AbstractEventLoop:
 
     def run() -> None:
         try:
-            made.append(loop := _Loop())
+            made.append(loop := _new_loop())
         except Exception as error:  # too many open files
             made.append(error)
             return
