@@ -20,7 +20,7 @@ async def in_thread(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
     loop = asyncio.get_running_loop()
     try:
         # On free-threaded Python, a new thread of the program's executor would keep this context for ever.
-        call = Context().run(loop.run_in_executor, None, function, *arguments)
+        call = Context().run(lambda: loop.run_in_executor(None, function, *arguments))
     except RuntimeError:
         return function(*arguments)
     return await call
