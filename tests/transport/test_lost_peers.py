@@ -359,7 +359,7 @@ async def test_a_name_is_refused_if_all_its_usable_addresses_refuse(
             SILENT: (socket.AF_INET, socket.SOCK_STREAM, 0, "", silent.getsockname()),
             UNUSABLE: (NO_FAMILY, socket.SOCK_STREAM, 0, "", ()),
         }
-        with pytest.raises(OSError, match=r"\[Errno") as raised:
+        with pytest.raises(OSError, match=r"\[(Errno|WinError)") as raised:
             await connect_to_first([known[each] for each in addresses], 0.2)
     assert isinstance(raised.value, ConnectionRefusedError) == refused
     assert ("no answer within 0.2 s" in str(raised.value)) == (SILENT in addresses)
