@@ -12,7 +12,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Parts, Queue
-from oarlock.library.builds.gate import BuildGate
+from oarlock.library.builds.tracker import BuildTracker
 from oarlock.library.versions.rollout import Rollout
 from oarlock.machine.snapshots import reader
 from oarlock.sim import StormFailed, storm
@@ -203,7 +203,7 @@ def test_with_builds_a_migration_needs_no_branch(new: Any) -> None:
 
 def test_with_builds_a_command_before_its_upgrade_is_found() -> None:
     mutation = Mutation(
-        "no_call_waits", "", vars(BuildGate)["is_unmigrated"].fget, "not self.is_manual", "False"
+        "no_call_waits", "", vars(BuildTracker)["is_unmigrated"].fget, "not self.is_manual", "False"
     )
     with broken(mutation), pytest.raises(StormFailed, match="before its upgrades"):
         deploy(Cents, seeds=[1], faults=[])

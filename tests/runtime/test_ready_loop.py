@@ -126,7 +126,7 @@ class Bench:
             observations=observations,
             events=turning_points,
             on_configuration=on_configuration,
-            gate=None,
+            standby=None,
             executor=None,
         )
         self.ready_loop = ReadyLoop(

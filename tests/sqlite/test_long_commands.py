@@ -273,7 +273,7 @@ async def test_a_stop_ends_the_rehearsal_of_an_upgrade_which_has_not_failed(
     await old.close()
     new = await cluster.start(EndlessShop, build="new")
     await until(lambda: runs)
-    assert new._access._components.machine.gate.is_rehearsing
+    assert new._access._components.machine.tracker.is_rehearsing
     async with asyncio.timeout(PATIENCE):
         await new.close()
     assert [each.message for each in caplog.records if each.levelno >= logging.ERROR] == []

@@ -7,8 +7,8 @@ processes each `Ready` from the Raft core. The other modules, by their job:
   beyond `Machine`, and `settings` a member's limits.
 - **Requests.** `proposals`, `reads` and `changes` track those that are pending. `gathering` batches commands,
   `deadlines` expires requests, and `conditions` waits for a state of the core.
-- **Applying.** `applier` applies committed entries, as far as `gate` allows. `apply_pace` derives limits from
-  their cost, and `apply_lag` tells the leader which followers have a backlog.
+- **Applying.** `applier` applies committed entries, as far as `standby` allows. `apply_pace` derives limits
+  from their cost, and `apply_lag` tells the leader which followers have a backlog.
 - **Commands on a database.** `sequencer` has the leader run calls in a `command_thread` before they are
   logged, and `command_watch` reports or ends a slow one.
 - **Snapshots.** `snapshot_writer` writes them, `snapshot_fetcher` downloads them, `snapshot_serving` tracks

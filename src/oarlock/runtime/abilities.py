@@ -13,7 +13,7 @@ from oarlock.machine import Machine
 from oarlock.machine.backends.keeper import Keeper
 from oarlock.machine.execution.on_leader.executor import Executor, SenderGuard
 from oarlock.raft import Entry
-from oarlock.runtime.gate import Gate
+from oarlock.runtime.standby import Standby
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,8 +37,8 @@ class Abilities:
     """The optional parts of one state machine.
 
     Attributes:
-        gate: decides when the member stands by. Only a program's own class has one. Its commands can take any
-            time, and have to keep their order.
+        standby: decides when the member stands by. Only a program's own class has one. Its commands can take
+            any time, and have to keep their order.
         database: None unless the leader runs the commands.
         can_restore: whether a snapshot can be loaded, which other code may have written.
         same_code: takes the log at the start, and returns the indexes that followers may get although a
@@ -46,7 +46,7 @@ class Abilities:
         unload: takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.
     """
 
-    gate: Gate | None
+    standby: Standby | None
     database: Database | None
     can_restore: bool
     same_code: Callable[[Sequence[Entry]], range] | None
@@ -55,4 +55,4 @@ class Abilities:
     @classmethod
     def of_plain(cls, machine: Machine) -> Self:
         """Describe a state machine that has none."""
-        return cls(gate=None, database=None, can_restore=machine.can_snapshot, same_code=None, unload=None)
+        return cls(standby=None, database=None, can_restore=machine.can_snapshot, same_code=None, unload=None)

@@ -46,13 +46,13 @@ from oarlock.raft.types import Entry, Index, NodeId, Snapshot, StoredSnapshot
 from oarlock.runtime.apply_pace import SLICE_SECONDS, ApplyPace
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
-from oarlock.runtime.gate import Gate
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.proposals import Ours, Proposals
 from oarlock.runtime.reads import Reads
 from oarlock.runtime.settings import Host
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
+from oarlock.runtime.standby import Standby
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -78,7 +78,7 @@ class Applier:
 
     Args:
         on_configuration: called when a configuration was committed.
-        gate: see `Abilities`.
+        standby: see `Abilities`.
         on_term: called before the first entries of a term are applied, while the log still has them.
         pace: if given, entries are applied in slices, between which the event loop does its other work.
         executor: tells the pace what commands have cost their leader, if the state is a database.
@@ -98,15 +98,15 @@ class Applier:
     observations: RuntimeMetrics
     events: ClusterEvents
     on_configuration: Callable[[], None]
-    gate: Gate | None
+    standby: Standby | None
     executor: Executor | None
     on_term: Callable[[], None] = lambda: None
     pace: ApplyPace | None = None
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
-        if (gate := self.gate) is not None:
-            self.raft.snapshots.may_write = lambda: gate.may_snapshot
+        if (standby := self.standby) is not None:
+            self.raft.snapshots.may_write = lambda: standby.may_snapshot
         self._term = 0
         self._task: asyncio.Task[None] | None = None
         """Applies a batch that is slow or waits for disk space."""
@@ -258,8 +258,8 @@ class Applier:
 
     def _hold(self, ready: Ready) -> None:
         self._held.append(ready)
-        if self.gate is not None and isinstance(self.halted, StandsBy):
-            self.gate.hold(ready.committed)
+        if self.standby is not None and isinstance(self.halted, StandsBy):
+            self.standby.hold(ready.committed)
             self._note_configurations(ready.committed)
             if ready.committed[0].index <= self._recovered_index:
                 return  # These entries were loaded anyway, and would stop the member again at every start.
@@ -286,9 +286,9 @@ class Applier:
             self._install(ready.install)
         if len(ready.committed) > 1:
             ready = self._slice(ready)
-        if ready.committed and self.gate is not None and self.halted is None:
-            if not (count := self.gate.admit(ready.committed)):
-                self.halt(StandsBy(self.gate.reason))
+        if ready.committed and self.standby is not None and self.halted is None:
+            if not (count := self.standby.admit(ready.committed)):
+                self.halt(StandsBy(self.standby.reason))
             elif count < len(ready.committed):
                 ready = self._split(ready, count)
         if ready.committed:
@@ -434,7 +434,7 @@ class Applier:
         self.halted, self._held, self._held_bytes = None, [], 0
         self.raft.applied(snapshot.index)
         self.proposals.skipped(snapshot.term)
-        if self.gate is not None and self.gate.unreadable:
-            self.halt(StandsBy(self.gate.reason))
+        if self.standby is not None and self.standby.unreadable:
+            self.halt(StandsBy(self.standby.reason))
         self.reads.applied(snapshot.index)
         self.on_configuration()

@@ -40,9 +40,9 @@ from oarlock.raft.types import (
     StoredSnapshot,
 )
 from oarlock.runtime.abilities import Abilities
-from oarlock.runtime.gate import Gate
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
 from oarlock.runtime.proposals import TAG_BYTES, settle
+from oarlock.runtime.standby import Standby
 
 
 class InitialState(msgspec.Struct, frozen=True, gc=False):
@@ -121,12 +121,12 @@ async def _restore(
         return msgspec.structs.replace(start, unreadable=error)
     if not (left_out := range(snapshot.index + 1, start.base.index + 1)):
         return start
-    gate = abilities.gate
+    standby = abilities.standby
     try:
-        is_complete = await _replay(log.read_entries(left_out), machine, gate, in_thread)
+        is_complete = await _replay(log.read_entries(left_out), machine, standby, in_thread)
     except IncompatibleCode as error:
         return msgspec.structs.replace(start, unreadable=error)
-    if is_complete and (gate is None or gate.may_snapshot):
+    if is_complete and (standby is None or standby.may_snapshot):
         return start
     # A member can only stand by before entries that the core has. And if it can write no snapshot, its
     # followers may need every entry after this one.
@@ -138,12 +138,12 @@ async def _restore(
 
 
 async def _replay(
-    batches: Iterator[list[Entry]], machine: Machine, gate: Gate | None, in_thread: InThread
+    batches: Iterator[list[Entry]], machine: Machine, standby: Standby | None, in_thread: InThread
 ) -> bool:
-    """Apply entries until the gate refuses one, and return whether it has admitted all of them."""
+    """Apply entries until the member has to stand by, and return whether it has applied all of them."""
     while entries := await in_thread(next, batches, None):
         while entries:
-            count = len(entries) if gate is None else gate.admit(entries)
+            count = len(entries) if standby is None else standby.admit(entries)
             if not count:
                 return False
             await _apply(machine, entries[:count], in_thread)

@@ -198,7 +198,7 @@ class Runtime:
             batch_bytes_max=self.limits.batch_bytes_max,
             grace=lambda: backlog_seconds if self.has_backlog else 0.0,
             on_overdue=lambda request, term: self.on_overdue(request, term),
-            keeps_order=abilities.gate is not None,
+            keeps_order=abilities.standby is not None,
             is_left_to_caller=lambda request, losses: self.is_left_to_caller(request, losses),
             ended_with_transfer=lambda term: self.raft.ended_with_transfer(term),
             explain=lambda: self.explain_timeout() or self.explain_wait(),
@@ -361,8 +361,8 @@ class Runtime:
             events=self._events,
             on_configuration=self._on_configuration,
             on_term=self._on_commit,
-            pace=None if abilities.gate is None else self.pace,
-            gate=abilities.gate,
+            pace=None if abilities.standby is None else self.pace,
+            standby=abilities.standby,
             executor=None if database is None else database.executor,
         )
         if database is not None:

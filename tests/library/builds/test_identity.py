@@ -45,7 +45,7 @@ def test_a_module_counts_if_the_class_uses_it(tmp_path, monkeypatch, outside, in
     monkeypatch.syspath_prepend(tmp_path)
 
     def build():
-        return CheckedMachine(MachineAdapter(import_module("kiosk.shop").Shop()), None, build="1").gate.own
+        return CheckedMachine(MachineAdapter(import_module("kiosk.shop").Shop()), None, build="1").tracker.own
 
     try:
         before = build()

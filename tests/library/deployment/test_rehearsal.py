@@ -60,7 +60,7 @@ async def test_a_migration_is_rehearsed_once_whoever_goes_on(shops, monkeypatch)
         await until(lambda: runs)
         await callers_hear_of_it()
         # The member that has rehearsed seems to be behind, as it does while the leader changes.
-        [first] = (each for each in shops.values() if roster_of(each).gate.is_rehearsing)
+        [first] = (each for each in shops.values() if roster_of(each).tracker.is_rehearsing)
         monkeypatch.setattr(roster_of(first), "_condition", lambda: Condition.BEHIND)
         await callers_hear_of_it()
         may_end.release()

@@ -10,7 +10,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Dict
-from oarlock.library.builds.gate import BuildGate
+from oarlock.library.builds.tracker import BuildTracker
 from oarlock.library.deployment import deployment
 from oarlock.library.deployment.rehearsal import Rehearsal
 from oarlock.library.deployment.switch import Switch
@@ -104,7 +104,7 @@ async def until_problem(replica: Any, text: str) -> None:
 
 
 def tenure_of(replica: Any) -> Any:
-    return replica._access._components.machine.gate.latest
+    return replica._access._components.machine.tracker.latest
 
 
 async def test_no_query_meets_a_state_that_is_not_migrated(shops) -> None:
@@ -204,7 +204,7 @@ async def test_an_old_member_keeps_forwarding_after_it_has_fetched_a_migrated_st
     await shops.deploy("ab", Cents)
     monkeypatch.setattr(deployment, "BACKLOG_BYTES_MAX", 2000)
     old = shops["c"]
-    while not old._access._components.machine.gate.unreadable:
+    while not old._access._components.machine.tracker.unreadable:
         await pay(old, 0)
     await shops.stop("a")
     assert await pay(old) == 2
@@ -292,7 +292,7 @@ async def test_an_edited_command_does_not_execute_what_a_lost_member_has_answere
     assert await pay(shops["c"]) == 2
     await crash(shops, "c")
     await shops.start("b", Doubling, build="Euros", waits=False)
-    await until(lambda: shops["b"]._access._components.machine.gate.inherited_at)
+    await until(lambda: shops["b"]._access._components.machine.tracker.inherited_at)
     await until_problem(shops["b"], "has to run once more, with the source files")
     await shops.start("c", Euros)
     await until(shops["b"].health)
@@ -307,7 +307,7 @@ async def test_a_build_that_is_too_old_for_the_first_version_votes_and_forwards(
             await adopt_builds(switch)
 
     monkeypatch.setattr(Switch, "_adopt_builds", adopt_after_the_first_version)
-    monkeypatch.setattr(BuildGate, "may_snapshot", False)  # The old build has to meet the entry itself.
+    monkeypatch.setattr(BuildTracker, "may_snapshot", False)  # The old build has to meet the entry itself.
     await shops.start("abc", Cents)
     await pay(shops["c"])
     await crash(shops, "c")

@@ -108,7 +108,7 @@ PLANTED = [
             "rehearsal_not_undone",
             "",
             Rehearsal._upgrade_and_rewind,
-            "with self._gate.rewinding():",
+            "with self._tracker.rewinding():",
             "if False:",
         ),
         "cents",

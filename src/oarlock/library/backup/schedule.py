@@ -175,7 +175,7 @@ class BackupSchedule:
         changes = [index for name, index in last_run.items() if not name.startswith(BUILT_IN)]
         # A member that stands by cannot compare what it has loaded. A stranger may have loaded an empty
         # state, whose backup would turn off the restore of the real one.
-        if self._machine.gate.is_in_force and not self._is_stranger:
+        if self._machine.tracker.is_in_force and not self._is_stranger:
             changes.append(adapter.replaced_at)
         has_changed = max(changes, default=0) > self._covered
         if not has_changed or monotonic() < self._written_at + self._settings.every:
@@ -230,11 +230,11 @@ class BackupSchedule:
 
     def _has_turn(self) -> bool:
         runtime, machine = self._runtime, self._machine
-        if self._due_since is None or not (machine.is_verified and machine.gate.may_snapshot):
+        if self._due_since is None or not (machine.is_verified and machine.tracker.may_snapshot):
             return False
         if self._write_pause and monotonic() < self._retry_at:
             return False
-        if machine.gate.is_unmigrated and not self._overdue():
+        if machine.tracker.is_unmigrated and not self._overdue():
             return False
         # A snapshot that the majority's code cannot read would hinder a rollback.
         is_canary = machine.adapter.backend.provisional or machine.adapter.backend.awaits_peers

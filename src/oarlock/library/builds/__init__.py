@@ -1,5 +1,6 @@
 """Which build a member has, and which entries it may apply: ``Replica(build=…)``.
 
-`identity` tells builds apart, `rules` has every decision about them as a pure function, and `gate` enforces
-that one build executes each entry. Whatever talks to other members belongs in `oarlock.library.deployment`.
+`identity` tells builds apart, `rules` has every decision about them as a pure function, and `tracker`
+enforces that one build executes each entry. Whatever talks to other members belongs in
+`oarlock.library.deployment`.
 """

@@ -15,8 +15,8 @@ from typing import Any
 from oarlock.errors import DiskFailure, IncompatibleCode, OarlockError, StorageError
 from oarlock.host.pauses import activity
 from oarlock.library.backups import read_backup, write_backup
-from oarlock.library.builds.gate import BuildGate
 from oarlock.library.builds.identity import identify_build
+from oarlock.library.builds.tracker import BuildTracker
 from oarlock.library.consistency.checksum_files import (
     DIRECTORY,
     ChecksumFiles,
@@ -95,8 +95,8 @@ class CheckedMachine:
         survey = survey_code(adapter)
         self.code = survey.code
         identity = identify_build(build or "", adapter, survey)
-        self.gate = BuildGate(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
-        may_execute = (lambda index: True) if build is None else self.gate.may_execute
+        self.tracker = BuildTracker(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
+        may_execute = (lambda index: True) if build is None else self.tracker.may_execute
         self._dispatcher = Dispatcher(adapter, may_execute)
         self.senders = SenderChecks(adapter, self.code, survey.bodies)
         self.files: ChecksumFiles | None = None
@@ -137,12 +137,12 @@ class CheckedMachine:
         if adapter.executor is not None:
             database = Database(
                 executor=adapter.executor,
-                is_fit=self.gate.is_fit_to_lead,
+                is_fit=self.tracker.is_fit_to_lead,
                 senders=self.senders,
                 keeper=adapter.backend.keeper,
             )
         return Abilities(
-            gate=self.gate,
+            standby=self.tracker,
             database=database,
             can_restore=adapter.can_restore,
             same_code=self._read_same_code().indexes,
@@ -169,8 +169,8 @@ class CheckedMachine:
     def is_verified(self) -> bool:
         """Whether the replay has ended, and this member applies commands."""
         has_replayed = self.applied_index >= self.replay.last and not self._is_verifying
-        gate = self.gate
-        executes = not gate.switch_needs_snapshot or (gate.is_in_force and not gate.is_unmigrated)
+        tracker = self.tracker
+        executes = not tracker.switch_needs_snapshot or (tracker.is_in_force and not tracker.is_unmigrated)
         return has_replayed and self.halted() is None and executes
 
     def _last_recorded(self) -> int:
@@ -318,16 +318,16 @@ class CheckedMachine:
     def _check_capturable(self) -> None:
         if (error := self.halted()) is not None:
             raise OarlockError(f"this member applies nothing: {error}")
-        if self.gate.is_rehearsing:
+        if self.tracker.is_rehearsing:
             raise CaptureFailed("an upgrade is being rehearsed")
-        if not self.gate.has_own_state:
+        if not self.tracker.has_own_state:
             raise OarlockError("another build is in force, whose snapshots this member fetches instead")
         if self._is_suspect() or self._is_verifying:
             raise CaptureFailed("this member's state is being verified")
         if self._is_replay_unconfirmed():
             # The snapshot would replace the log, from which the previous code can still rebuild the state.
             raise OarlockError(f"the replay is only verified at index {self.replay.last}")
-        if not self.gate.may_snapshot:
+        if not self.tracker.may_snapshot:
             raise OarlockError("the cluster has not logged its first build yet")
 
     def _is_replay_unconfirmed(self) -> bool:
@@ -364,28 +364,28 @@ class CheckedMachine:
         except IncompatibleCode as error:
             if self._can_stand_by():
                 return error
-            if isinstance(error, NewerVersion) and not self.gate.own.name:
+            if isinstance(error, NewerVersion) and not self.tracker.own.name:
                 raise
             raise UnreadableSnapshot(str(error)) from error
 
     def _can_stand_by(self) -> bool:
         """Whether the member is running, and has builds that let it vote and forward without a state."""
-        return self.captures is not None and bool(self.gate.own.name or self.gate.latest.stamp)
+        return self.captures is not None and bool(self.tracker.own.name or self.tracker.latest.stamp)
 
     def install(self, prepared: Any, applied_index: int) -> None:
         if isinstance(prepared, IncompatibleCode):
-            return self.gate.lose_state(prepared)
+            return self.tracker.lose_state(prepared)
         try:
             self.adapter.install(prepared, applied_index)
         except DiskFailure:
             raise
         except StorageError as error:
             if self._can_stand_by():
-                return self.gate.lose_state(error)
-            if self.gate.own.name:
+                return self.tracker.lose_state(error)
+            if self.tracker.own.name:
                 raise UnreadableSnapshot(str(error)) from error.__cause__
             raise
-        self.gate.installed()
+        self.tracker.installed()
         for name in self.adapter.backend.changed_settings:
             _log.warning(
                 "the setting %s has changed since the snapshot was written, and the new value applies. If it "

@@ -19,8 +19,8 @@ from oarlock.errors import (
     UsageError,
 )
 from oarlock.library.builds import rules
-from oarlock.library.builds.gate import describe
 from oarlock.library.builds.rules import Condition, Report
+from oarlock.library.builds.tracker import describe
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.deployment.peer_service import PeerService
@@ -67,7 +67,8 @@ class Deployment:
     def __init__(
         self, machine: CheckedMachine, frontend: Frontend, table: PeerTable, rollout: Rollout, repair: Repair
     ) -> None:
-        self._machine, self._gate, self._frontend, self._repair = machine, machine.gate, frontend, repair
+        self._machine, self._tracker = machine, machine.tracker
+        self._frontend, self._repair = frontend, repair
         self._runtime = frontend.runtime
         self._loop = asyncio.get_running_loop()
         self._roster = Roster(table, machine, rollout)
@@ -78,26 +79,26 @@ class Deployment:
         self._in_force = ""
         self._refetched_for: tuple[str, int] | None = None
         """The build that was in force when this member, without a state, last asked for a new snapshot."""
-        self._gate.on_change = self._roster.on_news = self._on_news
+        self._tracker.on_change = self._roster.on_news = self._on_news
         self._on_news()
-        if self._gate.own.name and self._runtime.configuration.ids == (self._runtime.node_id,):
+        if self._tracker.own.name and self._runtime.configuration.ids == (self._runtime.node_id,):
             self._inherit(self._runtime.raft.log.last_index)  # If its replay differs, it refuses to start.
 
     def stand_by_without_state(self) -> None:
         """Let a starting member that cannot read its snapshot vote and forward, if another has the state."""
         runtime, roster = self._runtime, self._roster
-        if isinstance(runtime.halted, UnreadableSnapshot) and self._gate.own.name:
+        if isinstance(runtime.halted, UnreadableSnapshot) and self._tracker.own.name:
             roster.update()
             if any(
                 each.tenure.stamp and each.condition is not Condition.FAULTY
                 for each in roster.reports.values()
             ):
-                self._gate.lose_state(runtime.halted)
-                runtime.halt(StandsBy(self._gate.reason))
+                self._tracker.lose_state(runtime.halted)
+                runtime.halt(StandsBy(self._tracker.reason))
 
     def _on_news(self, report: Report | None = None) -> None:
         self._news.set()
-        names_build = self._gate.own.name or self._gate.latest.stamp or self._gate.awaits.number
+        names_build = self._tracker.own.name or self._tracker.latest.stamp or self._tracker.awaits.number
         if not self._is_active.is_set() and (names_build or (report is not None and report.build)):
             self._activate()
 
@@ -113,7 +114,7 @@ class Deployment:
             self.switch.awaits_first_build,
         )
         if self._machine.captures is not None:
-            self._machine.captures.is_urgent = lambda: roster.stored_index < self._gate.due
+            self._machine.captures.is_urgent = lambda: roster.stored_index < self._tracker.due
         subscribe(runtime, Segment, self._tunnels.receive)
         subscribe(runtime, Acceptance, self._log_acceptance)
         runtime.startup.require_for_health(Step.BUILD, self._health_problem)
@@ -157,18 +158,18 @@ class Deployment:
     def _update(self) -> None:
         self._news.clear()
         self._roster.update()
-        if self._gate.unreadable:  # The snapshot that it cannot read has the tenure, too.
-            self._gate.learn(rules.latest_tenure(self._roster.reports))
+        if self._tracker.unreadable:  # The snapshot that it cannot read has the tenure, too.
+            self._tracker.learn(rules.latest_tenure(self._roster.reports))
         self._readiness.update()
         self._router.update()
         if self._has_stopped():
             self._router.close()
-        if self._gate.latest.build != self._in_force:
-            self._in_force = self._gate.latest.build
+        if self._tracker.latest.build != self._in_force:
+            self._in_force = self._tracker.latest.build
             _log.info(
                 "%s is in force, and this member runs %s",
                 describe(self._in_force),
-                describe(self._gate.own.name),
+                describe(self._tracker.own.name),
             )
         self._updated.set()
         self._updated.clear()
@@ -176,8 +177,8 @@ class Deployment:
     def _is_settled(self) -> bool:
         return all(
             each.condition is Condition.CURRENT
-            and self._gate.tenure.build == each.build
-            and self._gate.tenure.allows(each.identity)
+            and self._tracker.tenure.build == each.build
+            and self._tracker.tenure.allows(each.identity)
             and not (each.leaving or each.is_unmigrated)
             for each in self._roster.reports.values()
         )
@@ -200,8 +201,8 @@ class Deployment:
     # ---- Handing the state over
 
     async def _write_snapshot(self) -> None:
-        machine, is_due = self._machine, self._roster.stored_index < self._gate.due
-        is_possible = self._gate.may_snapshot and machine.applied_index >= machine.replay.last
+        machine, is_due = self._machine, self._roster.stored_index < self._tracker.due
+        is_possible = self._tracker.may_snapshot and machine.applied_index >= machine.replay.last
         if is_due and is_possible and not self._runtime.is_faulty:
             try:
                 await self._runtime.write_snapshot()
@@ -212,14 +213,14 @@ class Deployment:
             self._update()
 
     async def _get_state(self) -> None:
-        runtime, roster, gate = self._runtime, self._roster, self._gate
-        is_named = gate.latest.accepted_by == runtime.node_id and gate.latest.build == gate.own.name
-        if runtime.stands_by and is_named and not gate.unreadable:
-            gate.accept_latest()
+        runtime, roster, tracker = self._runtime, self._roster, self._tracker
+        is_named = tracker.latest.accepted_by == runtime.node_id and tracker.latest.build == tracker.own.name
+        if runtime.stands_by and is_named and not tracker.unreadable:
+            tracker.accept_latest()
             self._machine.forget_replay()
             _log.warning(
                 "executing the entries from index %d to %d with %s, as an operator has asked",
-                *(runtime.applied_index + 1, gate.accepted_at, describe(gate.own.name)),
+                *(runtime.applied_index + 1, tracker.accepted_at, describe(tracker.own.name)),
             )
             runtime.resume()
         elif runtime.stands_by and (source := rules.state_source(roster.own, roster.reports)) is not None:
@@ -227,37 +228,37 @@ class Deployment:
             if snapshot is not None and runtime.replace_state(source, snapshot):
                 _log.info("fetching the state of %s", member_name(runtime.raft, source))
         elif runtime.stands_by and rules.is_heir(runtime.configuration, roster.own, roster.reports):
-            if runtime.leader_id and not roster.silent() and not gate.unreadable:
+            if runtime.leader_id and not roster.silent() and not tracker.unreadable:
                 self._inherit(runtime.commit_index)
-        elif (gate.backlog > BACKLOG_BYTES_MAX and not runtime.is_faulty) or self._needs_new_snapshot():
+        elif (tracker.backlog > BACKLOG_BYTES_MAX and not runtime.is_faulty) or self._needs_new_snapshot():
             await self._drop_backlog()
 
     def _inherit(self, index: int) -> None:
         """Replay the commands of other source files with this member's name, as far as they are unchanged."""
-        runtime, gate = self._runtime, self._gate
-        if gate.inherited_at <= runtime.applied_index < index and not runtime.fetching:
-            gate.inherited_at = index
+        runtime, tracker = self._runtime, self._tracker
+        if tracker.inherited_at <= runtime.applied_index < index and not runtime.fetching:
+            tracker.inherited_at = index
             if runtime.stands_by:
                 runtime.resume()
 
     def _needs_new_snapshot(self) -> bool:
         """Whether only a snapshot that no rule asks for can end this member's standby, or its failure."""
-        gate, roster = self._gate, self._roster
+        tracker, roster = self._tracker, self._roster
         if not self._runtime.stands_by or rules.is_too_old(roster.own, roster.reports):
             return False
-        if gate.unreadable:  # The values that it has refused may have been corrected since.
-            return self._refetched_for != (gate.latest.build, gate.latest.sources)
+        if tracker.unreadable:  # The values that it has refused may have been corrected since.
+            return self._refetched_for != (tracker.latest.build, tracker.latest.sources)
         has_offers = all(roster.reports[each].offer for each in roster.servers)
-        return bool(self._runtime.fetch_problem) or (gate.latest.allows(gate.own) and has_offers)
+        return bool(self._runtime.fetch_problem) or (tracker.latest.allows(tracker.own) and has_offers)
 
     async def _drop_backlog(self) -> None:
-        runtime, reports, latest = self._runtime, self._roster.reports, self._gate.latest
+        runtime, reports, latest = self._runtime, self._roster.reports, self._tracker.latest
         sources = [each for each in self._roster.servers if latest.allows(reports[each].identity)]
-        if not sources or runtime.node_id in sources or self._gate.is_rehearsing:
+        if not sources or runtime.node_id in sources or self._tracker.is_rehearsing:
             return
         why = StandsBy("it replaces its log by a snapshot of the build in force")
         if not runtime.stands_by:  # It has only had the commands of locks and sessions.
-            self._gate.awaits = self._gate.tenure
+            self._tracker.awaits = self._tracker.tenure
             runtime.halt(why)
         before = runtime.applied_index
         await self._repair.fetch_from(sources[0], before)
@@ -270,16 +271,16 @@ class Deployment:
     async def _hand_over(self) -> None:
         """Let a member lead that executes commands, because the leader has the states compared."""
         runtime, roster = self._runtime, self._roster
-        if runtime.leader_id != runtime.node_id or self._gate.latest.allows(self._gate.own):
+        if runtime.leader_id != runtime.node_id or self._tracker.latest.allows(self._tracker.own):
             return
         if runtime.sequencer is not None and runtime.sequencer.is_active:
             return  # `Rollout` does it, whatever the priorities.
-        if self._gate.latest.is_paused:
+        if self._tracker.latest.is_paused:
             return  # This member's build may be about to take over.
         priorities = {each.id: each.priority for each in runtime.configuration.members}
         for member in filter(runtime.configuration.is_voter, roster.servers):
             report = roster.reports[member]
-            is_fit = self._gate.latest.allows(report.identity) and not report.leaving
+            is_fit = self._tracker.latest.allows(report.identity) and not report.leaving
             if is_fit and priorities.get(member, 0) >= priorities.get(runtime.node_id, 0):
                 with suppress(ChangeRefused, RequestTimeout):
                     await runtime.transfer_leadership(member)
@@ -303,10 +304,10 @@ class Deployment:
         is_dispensable = await self._until_dispensable(_STOP_SECONDS)
         if self._has_stopped():
             return
-        if not is_dispensable and self._gate.switch_needs_snapshot:
+        if not is_dispensable and self._tracker.switch_needs_snapshot:
             _log.warning(
                 "stopping, although no other member is known to have the state: %s may have to run once more",
-                describe(self._gate.own.name),
+                describe(self._tracker.own.name),
             )
         with suppress(OarlockError):  # The runtime has logged the error.
             await self._write_snapshot()
@@ -351,7 +352,7 @@ class Deployment:
                 "there is nothing to accept: this member does not wait for a build to run once more"
             )
         if (
-            tenure := rules.accepting_tenure(self._runtime.configuration, self._gate.latest, reports)
+            tenure := rules.accepting_tenure(self._runtime.configuration, self._tracker.latest, reports)
         ) is None:
             raise UsageError(
                 self._readiness.refusal()
@@ -367,7 +368,7 @@ class Deployment:
         """Let the majority's build execute the commands of a build that is gone. Return the first index."""
         runtime, deadline = self._runtime, self._loop.time() + timeout
         first, request = await self.first_unaccepted(), Acceptance(self._accepting_tenure())
-        while self._gate.latest.number < request.tenure.number:
+        while self._tracker.latest.number < request.tenure.number:
             if self._loop.time() > deadline:
                 raise RequestTimeout(timeout, True)
             if runtime.leader_id in runtime.others:
@@ -375,7 +376,7 @@ class Deployment:
             else:
                 self._log_acceptance(runtime.node_id, request)
             await asyncio.sleep(_IDLE_SECONDS)
-        if self._gate.latest.accepted_by != request.tenure.accepted_by:
+        if self._tracker.latest.accepted_by != request.tenure.accepted_by:
             raise UsageError("the build in force has changed meanwhile: check the members' health again")
         return first
 
@@ -387,7 +388,7 @@ class Deployment:
     # ---- Status
 
     def _health_problem(self) -> str:
-        if self._gate.own.name and self.switch.awaits_first_build():
+        if self._tracker.own.name and self.switch.awaits_first_build():
             return "the cluster has not logged its build yet"
         return self._readiness.problem()
 

@@ -7,8 +7,8 @@ import logging
 import math
 
 from oarlock.library.builds import rules
-from oarlock.library.builds.gate import describe
 from oarlock.library.builds.rules import Condition
+from oarlock.library.builds.tracker import describe
 from oarlock.library.connections import setup_problem
 from oarlock.library.deployment.roster import Roster
 from oarlock.library.versions.code_rules import is_quorum
@@ -80,7 +80,7 @@ class Readiness:
         return self.outage() or self._start_problem() or "this member is still starting"
 
     def _start_problem(self) -> str:
-        runtime, roster, build = self._runtime, self._roster, self._roster.gate.own
+        runtime, roster, build = self._runtime, self._roster, self._roster.tracker.own
         needs_state = rules.needs_state(runtime.configuration, roster.own, roster.reports, roster.silent())
         if (needs_state or roster.own.failure) and (refusal := self._own_refusal()):
             return refusal
@@ -92,7 +92,7 @@ class Readiness:
 
     def _own_refusal(self) -> str:
         roster = self._roster
-        return "" if roster.is_in_force else self.refusal(roster.gate.own.name)
+        return "" if roster.is_in_force else self.refusal(roster.tracker.own.name)
 
     def refusal(self, build: str | None = None) -> str:
         """Return why a build, or that of any member, cannot come into force; otherwise ""."""
@@ -133,7 +133,7 @@ class Readiness:
         cause, build = "no running member has the state, so", describe(tenure.build)
         if silent := [name for member, name in existing.items() if member not in reports]:
             cause = f"the state may be on {' or '.join(silent)}, which is silent. Unless it returns,"
-        unmigrated = _BEFORE_UPGRADE if self._roster.gate.is_unmigrated else ""
+        unmigrated = _BEFORE_UPGRADE if self._roster.tracker.is_unmigrated else ""
         files = ""
         if any(each.build == tenure.build and not tenure.allows(each.identity) for each in reports.values()):
             files = ", with the source files and the version of Python that it had before"
@@ -190,18 +190,20 @@ class Readiness:
         )
 
     def status(self, adoption_obstacle: str) -> BuildStatus:
-        roster, gate = self._roster, self._roster.gate
+        roster, tracker = self._roster, self._roster.tracker
         awaited = rules.awaited_tenure(roster.reports)
-        name = gate.own.name
+        name = tracker.own.name
         sources = {each.sources for each in roster.reports.values() if each.build == name} - {0}
         unprotected = ""
-        if name and not gate.latest.number:
+        if name and not tracker.latest.number:
             unprotected = adoption_obstacle or "not all members have a build yet"
-        elif len(sources) > 1 and gate.latest.build == name and not gate.latest.sources:  # compat-peer: 0.7
+        elif (
+            len(sources) > 1 and tracker.latest.build == name and not tracker.latest.sources
+        ):  # compat-peer: 0.7
             unprotected = f"members with different code have {describe(name)}"
         return BuildStatus(
             own=name,
-            in_force=gate.latest.build,
+            in_force=tracker.latest.build,
             members=self._members(),
             stands_by=not roster.is_in_force,
             was_ready=self._roster.was_ready,

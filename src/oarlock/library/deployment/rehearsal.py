@@ -25,7 +25,7 @@ class Rehearsal:
 
     def __init__(self, roster: Roster, machine: CheckedMachine) -> None:
         self._roster, self._runtime = roster, roster.runtime
-        self._adapter, self._gate = machine.adapter, machine.gate
+        self._adapter, self._tracker = machine.adapter, machine.tracker
 
     async def run(self) -> bool:
         """Return True if the upgrades succeed, or False if they cannot be tried at the moment.
@@ -37,14 +37,19 @@ class Rehearsal:
         if not adapter.upgrades_up_to(adapter.code_version):
             return True
         if rewinds := adapter.execution.rehearsal_needs_snapshot:
-            if self._gate.may_snapshot and (self._gate.is_manual or not self._can_rewind()):
+            if self._tracker.may_snapshot and (self._tracker.is_manual or not self._can_rewind()):
                 await runtime.write_snapshot()
             if self._roster.is_capturing or not self._can_rewind():
                 return False
-        if runtime.is_applying or runtime.fetching or runtime.halted is not None or self._gate.is_rehearsing:
+        if (
+            runtime.is_applying
+            or runtime.fetching
+            or runtime.halted is not None
+            or self._tracker.is_rehearsing
+        ):
             return False
         _log.info("rehearsing the upgrade from version %d to %d", adapter.version, adapter.code_version)
-        unpause, self._gate.is_rehearsing = runtime.pause_applying(), True
+        unpause, self._tracker.is_rehearsing = runtime.pause_applying(), True
         self._roster.update()
         task = asyncio.ensure_future(self._upgrade_and_rewind() if rewinds else self._upgrade_and_roll_back())
         try:
@@ -54,7 +59,7 @@ class Rehearsal:
             task.exception()
             raise
         finally:
-            self._gate.is_rehearsing = False
+            self._tracker.is_rehearsing = False
             unpause()
         return task.result()
 
@@ -93,10 +98,10 @@ class Rehearsal:
             await adapter.rehearse_upgrades(runtime.in_thread)
         finally:
             try:
-                with self._gate.rewinding():
+                with self._tracker.rewinding():
                     adapter.install(earlier, base)
                     apply_inline(adapter, commands, applied)
             except StorageError as error:
-                self._gate.lose_state(error)
-                runtime.halt(StandsBy(self._gate.reason))
+                self._tracker.lose_state(error)
+                runtime.halt(StandsBy(self._tracker.reason))
         return runtime.halted is None

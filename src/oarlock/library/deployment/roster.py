@@ -55,7 +55,7 @@ class Roster:
         self._rollout = rollout
         self.is_stuck = self.was_ready = False
         self.rehearsed_in: Tenure | None = None
-        self.runtime, self.gate, self._machine = table.runtime, machine.gate, machine
+        self.runtime, self.tracker, self._machine = table.runtime, machine.tracker, machine
         self._clock = asyncio.get_running_loop().time
         self._started_at = self._unsettled_until = self._clock()
         self.announcements: dict[NodeId, Announcement] = {}
@@ -85,14 +85,16 @@ class Roster:
     @property
     def is_tentative(self) -> bool:
         """Whether the state has an operator's new outcome that a restart might not reproduce."""
-        return self.gate.accepted_at > 0 and rules.is_tentative(self.gate.accepted_at, self.stored_index)
+        return self.tracker.accepted_at > 0 and rules.is_tentative(
+            self.tracker.accepted_at, self.stored_index
+        )
 
     @property
     def is_in_force(self) -> bool:
         """Whether calls run on this member's own state, as far as builds are concerned."""
-        gate = self.gate
+        tracker = self.tracker
         return not self.runtime.stands_by and rules.may_serve(
-            gate.own, gate.tenure, is_unmigrated=gate.is_unmigrated, is_tentative=self.is_tentative
+            tracker.own, tracker.tenure, is_unmigrated=tracker.is_unmigrated, is_tentative=self.is_tentative
         )
 
     @property
@@ -118,7 +120,7 @@ class Roster:
         if any(self.reports[member].is_unmigrated for member in lost):
             self._unsettled_until = self._clock() + 2 * REPEAT_SECONDS
         versions = self._rollout.latest()
-        self.gate.is_manual = any(each is not None and not each.automatic for each in versions.values())
+        self.tracker.is_manual = any(each is not None and not each.automatic for each in versions.values())
         self.reports = reports = {own_id: self._report()}
         for member, each in column.current.items():
             reports[member] = each.report
@@ -133,39 +135,39 @@ class Roster:
         column.announce()
 
     def _report(self) -> Report:
-        runtime, gate = self.runtime, self.gate
-        is_due = self.stored_index < gate.due
+        runtime, tracker = self.runtime, self.tracker
+        is_due = self.stored_index < tracker.due
         return Report(
-            gate.own.name,
+            tracker.own.name,
             self._condition(),
-            gate.tenure,
+            tracker.tenure,
             runtime.applied_index,
             offer=0 if is_due or runtime.raft.unverified else self.stored_index,
-            awaits=gate.awaits if runtime.stands_by else None,
+            awaits=tracker.awaits if runtime.stands_by else None,
             leaving=tuple(self.leaving),
-            sources=gate.own.sources,
-            commands=gate.commands,
+            sources=tracker.own.sources,
+            commands=tracker.commands,
             code_version=self._machine.adapter.code_version,
-            version=gate.version,
-            is_unmigrated=gate.is_unmigrated,
+            version=tracker.version,
+            is_unmigrated=tracker.is_unmigrated,
             failure=self._failure()[:_FAILURE_LENGTH_MAX].encode(errors="backslashreplace").decode(),
             is_stuck=is_due and self.is_stuck,
             was_ready=self.was_ready,
             runs_0_7=False,
-            is_rehearsing=gate.is_rehearsing,
+            is_rehearsing=tracker.is_rehearsing,
             rehearsed_in=self.rehearsed_in,
         )
 
     def _failure(self) -> str:
-        gate = self.gate
-        if problem := gate.unreadable or (self.runtime.stands_by and self.runtime.fetch_problem):
+        tracker = self.tracker
+        if problem := tracker.unreadable or (self.runtime.stands_by and self.runtime.fetch_problem):
             return f"it cannot load the state: {problem}"
-        return gate.upgrade_failure
+        return tracker.upgrade_failure
 
     def _announcement(self, report: Report) -> Announcement:
-        runtime, gate = self.runtime, self.gate
-        is_next = report.wants == gate.own or gate.is_in_force
-        is_upgrading = gate.is_rehearsing or (report.is_unmigrated and is_next and not report.failure)
+        runtime, tracker = self.runtime, self.tracker
+        is_next = report.wants == tracker.own or tracker.is_in_force
+        is_upgrading = tracker.is_rehearsing or (report.is_unmigrated and is_next and not report.failure)
         is_transferring = (
             runtime.fetching or self.is_capturing or (is_upgrading and report.condition is Condition.CURRENT)
         )
@@ -185,7 +187,7 @@ class Roster:
 
     def _condition(self) -> Condition:
         runtime = self.runtime
-        if runtime.is_faulty or self.gate.unreadable or runtime.failed.done() or runtime.removed.done():
+        if runtime.is_faulty or self.tracker.unreadable or runtime.failed.done() or runtime.removed.done():
             return Condition.FAULTY
         if runtime.stands_by:
             return Condition.STANDING_BY

@@ -23,7 +23,7 @@ from oarlock.errors import (
     with_code,
 )
 from oarlock.library.builds import rules
-from oarlock.library.builds.gate import describe
+from oarlock.library.builds.tracker import describe
 from oarlock.library.changes import StateChange
 from oarlock.library.connections import why_still_starting
 from oarlock.library.deployment.peer_link import PeerLink
@@ -126,7 +126,7 @@ class Router:
         return bool(machine.upgrades_up_to(machine.code_version))
 
     def check_migrated(self) -> None:
-        if self._roster.gate.is_unmigrated:
+        if self._roster.tracker.is_unmigrated:
             raise with_code(Busy("this member stands by until its upgrades have run"), "other_build")
 
     def update(self) -> None:
@@ -310,7 +310,7 @@ class Router:
                 or (name := decode_call(call).name) not in self._machine.commands.queries
             ):
                 raise
-            build = self._roster.gate.latest.build
+            build = self._roster.tracker.latest.build
             raise WrongVersion(f"{describe(build)} is in force, and has no query {name}") from None
 
     async def forward_query(

@@ -15,8 +15,8 @@ import logging
 
 from oarlock.errors import IncompatibleCode, WrongVersion
 from oarlock.library.builds import rules
-from oarlock.library.builds.gate import describe
 from oarlock.library.builds.rules import Condition
+from oarlock.library.builds.tracker import describe
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.deployment.rehearsal import Rehearsal
 from oarlock.library.deployment.roster import Roster
@@ -37,14 +37,14 @@ class Switch:
 
     def __init__(self, roster: Roster, machine: CheckedMachine, frontend: Frontend) -> None:
         self._roster, self._runtime, self._frontend = roster, roster.runtime, frontend
-        self._machine, self._adapter, self._gate = machine, machine.adapter, machine.gate
+        self._machine, self._adapter, self._tracker = machine, machine.adapter, machine.tracker
         self._rehearsal = Rehearsal(roster, machine)
 
     def awaits_first_build(self) -> bool:
         """Whether a new cluster has yet to log its build, for which commands wait."""
-        if self._gate.latest.number or not all(each.build for each in self._roster.reports.values()):
+        if self._tracker.latest.number or not all(each.build for each in self._roster.reports.values()):
             return False
-        return not self._gate.unreadable and self._frontend.features.could_begin_at(Since.BUILDS)
+        return not self._tracker.unreadable and self._frontend.features.could_begin_at(Since.BUILDS)
 
     def adoption_obstacle(self) -> str:
         """Return what keeps the cluster from using builds, or ""."""
@@ -55,9 +55,9 @@ class Switch:
     async def advance(self) -> None:
         """Take the next step, if one is due. Raises `RequestError` or `StorageError`."""
         configuration, own, reports = self._runtime.configuration, self._roster.own, self._roster.reports
-        if self._gate.unreadable:
+        if self._tracker.unreadable:
             return await self._give_back()
-        if own.condition is not Condition.CURRENT or own.tenure != self._gate.tenure:
+        if own.condition is not Condition.CURRENT or own.tenure != self._tracker.tenure:
             return
         rehearsed_in = self._roster.rehearsed_in
         if not own.tenure.number:
@@ -72,19 +72,19 @@ class Switch:
                 await self._rehearse(own.tenure)
         elif rules.may_upgrade(configuration, own, reports, rehearsed_in):
             _log.info("switching to state machine version %d", own.code_version)
-            await self._submit(self._gate.stamp(encode_switch(own.code_version)))
+            await self._submit(self._tracker.stamp(encode_switch(own.code_version)))
 
     async def _give_back(self) -> None:  # compat-peer: 0.7
         """Undo the switch that a member of 0.7 has logged for a build that cannot load the state."""
-        latest, reports = self._gate.latest, self._roster.reports
+        latest, reports = self._tracker.latest, self._roster.reports
         tenure = rules.next_tenure(self._runtime.configuration, latest, reports)
-        if latest.number and latest.allows(self._gate.own) and tenure and tenure.build != latest.build:
+        if latest.number and latest.allows(self._tracker.own) and tenure and tenure.build != latest.build:
             self._runtime.propose_while_halted(encode_tenure(tenure), _PROPOSAL_SECONDS)
             await asyncio.sleep(_PROPOSAL_SECONDS)
 
     async def _submit(self, command: bytes) -> None:
         await self._runtime.submit(command, None, _PROPOSAL_SECONDS)
-        self._gate.on_change()
+        self._tracker.on_change()
 
     async def _adopt_builds(self) -> None:
         if self.adoption_obstacle() or not self._frontend.is_prepared:
@@ -100,7 +100,7 @@ class Switch:
         await self._submit(encode_tenure(tenure))
 
     async def _can_hand_over(self) -> bool:
-        if not self._gate.switch_needs_snapshot:
+        if not self._tracker.switch_needs_snapshot:
             return True
         if self._roster.is_capturing:
             return False  # The snapshot for the switch, and so all commands, would wait for that capture.
@@ -109,7 +109,9 @@ class Switch:
 
     async def _try_doubtful_snapshot(self) -> None:
         """Raise `StorageError` if snapshots fail, because a switch would then only stop the commands."""
-        is_writer = self._gate.is_in_force and self._gate.has_own_state and self._gate.switch_needs_snapshot
+        is_writer = (
+            self._tracker.is_in_force and self._tracker.has_own_state and self._tracker.switch_needs_snapshot
+        )
         if is_writer and (self._machine.snapshot_problem or self._machine.omissions):
             await self._runtime.write_snapshot()
 
@@ -119,25 +121,30 @@ class Switch:
                 return
             self._roster.rehearsed_in = tenure
         except IncompatibleCode as error:
-            self._gate.failed_upgrade = str(error)
-            build = describe(self._gate.own.name)
+            self._tracker.failed_upgrade = str(error)
+            build = describe(self._tracker.own.name)
             _log.error("the upgrade of %s was undone: %s", build, error, exc_info=error.__cause__)
-        self._gate.on_change()
+        self._tracker.on_change()
 
     async def before_upgrade(self, timeout: float) -> None:
         """Return once an operator's request for this member's version may go on. Raises `WrongVersion`."""
-        gate, adapter, clock = self._gate, self._adapter, asyncio.get_running_loop().time
+        tracker, adapter, clock = self._tracker, self._adapter, asyncio.get_running_loop().time
         deadline, problem = clock() + timeout, ""
-        while gate.tenure.build and adapter.version < adapter.code_version and self._runtime.halted is None:
-            if gate.is_unmigrated:  # The upgrade is part of the switch to this member's build.
-                problem = gate.upgrade_failure
+        while (
+            tracker.tenure.build and adapter.version < adapter.code_version and self._runtime.halted is None
+        ):
+            if tracker.is_unmigrated:  # The upgrade is part of the switch to this member's build.
+                problem = tracker.upgrade_failure
             else:
                 try:
-                    if not (gate.switch_needs_snapshot and gate.is_in_force) or await self._rehearsal.run():
+                    if (
+                        not (tracker.switch_needs_snapshot and tracker.is_in_force)
+                        or await self._rehearsal.run()
+                    ):
                         return
                 except IncompatibleCode as error:
                     problem = str(error)
             if problem or clock() > deadline:
-                why = problem or f"{describe(gate.own.name)} has yet to come into force"
+                why = problem or f"{describe(tracker.own.name)} has yet to come into force"
                 raise WrongVersion(f"cannot switch, and nothing has changed: {why}", adapter.code_version)
             await asyncio.sleep(_POLL_SECONDS)

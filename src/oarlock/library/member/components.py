@@ -119,8 +119,8 @@ class Components:
             table,
             adapter,
             automatic=self._auto_upgrade,
-            stamp=machine.gate.stamp,
-            has_build=lambda: bool(machine.gate.latest.build),
+            stamp=machine.tracker.stamp,
+            has_build=lambda: bool(machine.tracker.latest.build),
         )
         peers = PeerCode(
             table,

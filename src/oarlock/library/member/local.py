@@ -415,7 +415,7 @@ class LocalAccess(MemberAccess):
 
     def _check_own_state(self) -> None:
         self.frontend.reads.check_readable()
-        if not self._components.machine.gate.has_own_state:
+        if not self._components.machine.tracker.has_own_state:
             raise with_code(Busy("this member stands by: ask one with the build in force"), "other_build")
 
     def _admin_handlers(self) -> dict[str, Callable[[], Awaitable[Any]]]:

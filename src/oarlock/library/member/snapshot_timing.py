@@ -49,7 +49,7 @@ class SnapshotTiming:
     def may_snapshot(self) -> bool:
         """Whether an optional snapshot is useful. One that the majority cannot read hinders a rollback."""
         adapter = self._machine.adapter
-        if not self._machine.gate.may_snapshot:
+        if not self._machine.tracker.may_snapshot:
             return False
         return adapter.snapshots_enabled and not (adapter.backend.provisional or adapter.backend.awaits_peers)
 

@@ -22,7 +22,7 @@ from typing import Any
 from oarlock.errors import RequestTimeout, Stopped, UsageError, WrongVersion
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Decode
-from oarlock.library.builds.gate import describe
+from oarlock.library.builds.tracker import describe
 from oarlock.library.connections import why_still_starting
 from oarlock.library.serving.disk_limit import DiskLimit
 from oarlock.library.serving.overload import Overload, refusal, renewals_in

@@ -94,7 +94,7 @@ class BuildUpgradeWorkload(BuildMembers):
             self._report(found)
         if (
             process.build == _NEW
-            and process.gate.is_in_force  # A standby applies the old class's statements.
+            and process.tracker.is_in_force  # A standby applies the old class's statements.
             and self._check
             and (wrong := failure_of_check(self._check, adapter, process.machine))
         ):

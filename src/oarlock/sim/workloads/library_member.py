@@ -56,7 +56,7 @@ class LibraryMember(AdapterWrapper):
         self.runtime: Runtime | None = None
         self.components = Components(adapter, None, build=build, serving=serving, cpu_time=lambda: 0.0)
         self._machine = self.components.machine
-        self.gate = self._machine.gate
+        self.tracker = self._machine.tracker
         self._on_install = on_install
 
     @property

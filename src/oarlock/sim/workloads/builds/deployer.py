@@ -124,8 +124,8 @@ class Deployer:
     def _edit_of(self, name: str) -> str:
         """Return the build that has a name, and the source files that the members wait for."""
         for process in sorted(self._processes.values(), key=lambda each: -each.applied_index):
-            if process.gate.awaits.build == name:
-                return self.identities[Build(name, process.gate.awaits.sources)]
+            if process.tracker.awaits.build == name:
+                return self.identities[Build(name, process.tracker.awaits.sources)]
         return name
 
     def _finish(self) -> None:

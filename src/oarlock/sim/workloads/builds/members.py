@@ -67,8 +67,8 @@ class BuildMember(LibraryMember):
     def install(self, prepared: Any, applied_index: int) -> None:
         with self._reporting_refusal():
             super().install(prepared, applied_index)
-        if self.gate.unreadable:
-            self._workload.refused(self, self.gate.unreadable)
+        if self.tracker.unreadable:
+            self._workload.refused(self, self.tracker.unreadable)
 
     @contextmanager
     def _reporting_refusal(self) -> Iterator[None]:
@@ -114,7 +114,7 @@ class BuildMember(LibraryMember):
 
     def _check_log(self) -> None:
         """If no member can write a snapshot, one that lags could otherwise never complete the quorum."""
-        if self.runtime is not None and not self.gate.may_snapshot:
+        if self.runtime is not None and not self.tracker.may_snapshot:
             log, newest = self.runtime.raft.log, self.runtime.raft.snapshots.newest
             if newest is not None and log.base_index > newest.snapshot.index:
                 raise AssertionError(f"it has dropped entry {log.base_index}, but can write no snapshot")
@@ -158,7 +158,7 @@ class BuildMembers(ABC):
     def make_machine(self, directory: Path) -> Machine:
         build = self.deployer.build_for(host := running_host())
         self.processes[host] = self.make_process(self._builds[build](), build)
-        self.deployer.identities[self.processes[host].gate.own] = build
+        self.deployer.identities[self.processes[host].tracker.own] = build
         return self.processes[host]
 
     def make_process(self, machine: StateMachine, build: str) -> BuildMember:
@@ -174,12 +174,12 @@ class BuildMembers(ABC):
 
     def in_force(self, process: BuildMember) -> str:
         """Return the build that is in force at a member's applied index."""
-        tenure = process.gate.tenure
+        tenure = process.tracker.tenure
         return self.deployer.identities[Build(tenure.build, tenure.sources)]
 
     def applied(self, process: BuildMember) -> None:
         """Note that a member has applied an entry."""
-        self.tenures = max(self.tenures, process.gate.tenure.number)
+        self.tenures = max(self.tenures, process.tracker.tenure.number)
         if process.adapter.version > self.version:
             self.version = process.adapter.version
             self.build_counts["succeeded upgrades"] += 1
@@ -200,18 +200,18 @@ class BuildMembers(ABC):
         return None
 
     def executed(self, process: BuildMember, command: Command) -> None:
-        build, gate, adapter = process.build, process.gate, process.adapter
+        build, tracker, adapter = process.build, process.tracker, process.adapter
         if adapter.logs_statements:  # Standbys apply the leader's statements too, whatever their code.
             if adapter.version == adapter.code_version:
                 self.check(process, command)
             return
-        if command.index <= gate.inherited_at and gate.tenure.build == gate.own.name:
+        if command.index <= tracker.inherited_at and tracker.tenure.build == tracker.own.name:
             build = self.in_force(process)  # `check` demands the effect that this build would have had.
         if (first := self.executed_by.setdefault(command.index, build)) != build:
             raise AssertionError(f"two builds have executed index {command.index}: {first} and {build}")
-        if (stamp := decode_call(command.data).tenure) != gate.tenure.stamp:
+        if (stamp := decode_call(command.data).tenure) != tracker.tenure.stamp:
             raise AssertionError(
-                f"{build} has executed a command of tenure {stamp} in tenure {gate.tenure.number}"
+                f"{build} has executed a command of tenure {stamp} in tenure {tracker.tenure.number}"
             )
         if adapter.version < adapter.code_version:
             raise AssertionError(f"{build} has executed index {command.index} before its upgrades")

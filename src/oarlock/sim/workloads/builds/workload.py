@@ -46,14 +46,16 @@ class BuildsWorkload(BuildMembers):
 
     def applied(self, process: BuildMember) -> None:
         # Only a build that has been in force can ever be needed to run once more.
-        if process.gate.tenure.number > self.tenures:
+        if process.tracker.tenure.number > self.tenures:
             build = self.in_force(process)
             if why := _obstacle(build, process):
                 raise AssertionError(f"{build} has come into force, but cannot work with the state ({why})")
-        if process.runtime is not None and process.gate.tenure.number > self._tenure_on.get(process.host, 0):
-            self._tenure_on[process.host] = process.gate.tenure.number
+        if process.runtime is not None and process.tracker.tenure.number > self._tenure_on.get(
+            process.host, 0
+        ):
+            self._tenure_on[process.host] = process.tracker.tenure.number
             self._payments += 1
-            if not process.gate.tenure.is_paused and self._payments % 2:
+            if not process.tracker.tenure.is_paused and self._payments % 2:
                 process.member.spawn(self._pay_at_once(process, self._payments))
         super().applied(process)
 

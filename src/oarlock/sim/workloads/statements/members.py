@@ -70,7 +70,7 @@ class LedgerMember(BuildMember):
         adapter, store = self.adapter, self._backend.store
         if store.existing is None:  # It is kept for the next process.
             return None
-        if store.is_provisional or self.gate.unreadable or self._backend._is_busy:
+        if store.is_provisional or self.tracker.unreadable or self._backend._is_busy:
             return None
         rows = [store.copy.execute(f"select * from {each}", ()).fetchall() for each in ("payments", "lines")]
         state = rows, adapter.version, [*adapter.sessions.records()], adapter.extensions.encode()

@@ -1,4 +1,4 @@
-"""`Gate`: lets a state machine decide which committed entries its member may apply."""
+"""`Standby`: lets a state machine decide which committed entries its member may apply."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Protocol
 from oarlock.raft.types import Entry
 
 
-class Gate(Protocol):
+class Standby(Protocol):
     """Decides when a member stands by."""
 
     @property

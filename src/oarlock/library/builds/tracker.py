@@ -1,4 +1,4 @@
-"""`BuildGate`: keeps a member from applying the entries that are for another build.
+"""`BuildTracker`: keeps a member from applying the entries that are for another build.
 
 Logged statements are for every build. A member that applies them always has a state of its own.
 """
@@ -34,8 +34,8 @@ _ENTRY_BYTES = 200
 """Approximate memory overhead of an entry."""
 
 
-class BuildGate:
-    """Follows the tenures in one member's log. Implements `oarlock.runtime.gate.Gate`.
+class BuildTracker:
+    """Follows the tenures in one member's log. Implements `oarlock.runtime.standby.Standby`.
 
     Args:
         is_replay_unconfirmed: Returns whether the state comes from a replay that may yet be refused.
