@@ -42,6 +42,7 @@ class Notes(oarlock.SqliteMachine):
         create virtual table words using fts5 (text);
         insert into notes (text) values ('first'), ('second');
         insert into words values ('first')"""
+    beforehand: Callable[[], object] = staticmethod(lambda: None)
     meanwhile: Callable[[], object] = staticmethod(lambda: None)
 
     @oarlock.command
@@ -51,6 +52,7 @@ class Notes(oarlock.SqliteMachine):
 
     @oarlock.command
     def run(self, statements: list[str]) -> None:
+        self.beforehand()
         cursors = [self.db.execute(each) for each in statements]
         self.meanwhile()
         cursors.clear()
@@ -105,6 +107,36 @@ def test_an_interrupt_between_statements_does_not_hit_the_rollback(statements: l
     del leader.machine.meanwhile
     assert len(batch.commands) == 1
     assert_is_unharmed(leader)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("gap", [20, 250])
+def test_two_interrupts_at_any_point_of_a_change_of_the_schema_harm_nothing(gap: int) -> None:
+    """They also hit SQLite while it reads its schema again, and the renewal of the clock's guards."""
+    leader, left = Leader(Notes()), 0
+    executor, writer = leader.adapter.executor, leader.adapter.backend.store.copy.writer
+    leader.submit(Notes.run, ["create table days (day check (date(day) not null))"])
+    statements = ["savepoint s", "create table other (a)", "rollback to s", "create table other (b)"]
+
+    def count_instruction() -> None:
+        nonlocal left
+        if (left := left - 1) in (0, -gap):
+            executor.should_stop = True
+            executor.interrupt(raises=False)
+
+    def begin() -> None:
+        writer.raw.set_progress_handler(count_instruction, 1)
+
+    for position in range(1, sys.maxsize, 7):
+        left, leader.machine.beforehand = position, begin
+        executor.execute([leader.encode(Notes.run, statements)], 0)
+        del leader.machine.beforehand
+        assert_is_unharmed(leader)
+        with pytest.raises(oarlock.CommandFailed, match="cannot depend on the current time"):
+            leader.submit(Notes.run, ["insert into days values ('now')"])
+        if left > 0:
+            break
+    assert position > 100
 
 
 def test_a_command_that_is_still_wanted_is_not_interrupted() -> None:

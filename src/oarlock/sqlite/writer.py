@@ -42,6 +42,7 @@ _CAUSED_BY_COMMANDS = {
     sqlite3.SQLITE_FULL,
     sqlite3.SQLITE_INTERRUPT,
     sqlite3.SQLITE_NOMEM,
+    sqlite3.SQLITE_SCHEMA,  # SQLite reports this if it is interrupted twice while it reads the schema.
 }
 """A command can use up the stack, the memory or the disk. It would do so on the next leader, too."""
 _LOCAL_ERRORS = {
@@ -239,7 +240,8 @@ class Writer(Connection):
             self._rules.is_logged = False
             cursor.close()  # After an exception, its traceback would keep the statement running.
             self.written.note_statement(statement.sql)
-            if statement.changes_schema:
+            # If SQLite has rolled the transaction back, nothing would undo a renewal that fails halfway.
+            if statement.changes_schema and self.raw.in_transaction:
                 renew_guards(self.run)
                 self.full_text.shadows |= self.full_text.present_shadows()
         count, rowid = cursor.rowcount, cursor.lastrowid or 0
