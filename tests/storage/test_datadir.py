@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -68,17 +69,17 @@ def test_a_start_on_a_full_disk_can_be_repeated(tmp_path: Path) -> None:
 @pytest.mark.processes
 def test_the_refusal_of_a_directory_in_use_names_the_process(tmp_path: Path) -> None:
     program = (
-        "import sys; from oarlock.storage import DataDir\n"
+        "import os, sys; from oarlock.storage import DataDir\n"
         "directory = DataDir.open(sys.argv[1], cluster_id=0xabc, member_id=0x123)\n"
-        "print('ready', flush=True); sys.stdin.read()"
+        "print(os.getpid(), flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(
         [sys.executable, "-c", program, str(tmp_path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as holder:
         assert holder.stdout is not None
-        assert holder.stdout.readline() == b"ready\n"
-        assert f"process {holder.pid}" in refused(tmp_path)
-        holder.kill()
+        process = int(holder.stdout.readline())  # On Windows, `holder` may only be a launcher.
+        assert f"process {process}:" in refused(tmp_path)
+        os.kill(process, signal.SIGTERM)
     open_dir(tmp_path).close(clean=True)
 
 
