@@ -41,6 +41,9 @@ _COLLECTIONS = (list, set, dict)
 _LONG = 1000
 """A flat collection of this length gets a shallow copy, because a round trip would block the member."""
 
+_MISSING_FIELD = ("missing required field", "Field required")
+"""How msgspec and Pydantic report a field that has neither a value nor a default."""
+
 
 class UnreadableResult(UsageError):
     """A call has run, but its result, `encoded`, does not match the caller's annotation."""
@@ -207,7 +210,10 @@ class Results:
                 raise
             with suppress(Exception):
                 encoded = split_result(encoded)[0]
-            raise UnreadableResult(self._text(error), encoded) from None
+            text = self._text(error)
+            if any(phrase in text for phrase in _MISSING_FIELD):
+                text += ". If the field is new, give it a default, because older code answers without it"
+            raise UnreadableResult(text, encoded) from None
 
     def _decode_with_details(self, encoded: bytes) -> Any:
         codec = self._codec
