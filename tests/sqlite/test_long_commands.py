@@ -21,7 +21,7 @@ from oarlock.monitoring.pages import StatusPages
 from oarlock.runtime import command_watch, sequencer
 from oarlock.sqlite.drafts import Draft
 from tests.polling import PATIENCE, until
-from tests.sqlite.cluster import Cluster
+from tests.sqlite.cluster import Cluster, close_without_snapshot
 from tests.sqlite.test_interrupter import SLOW_SEARCH
 from tests.sqlite.test_leaders import by_role, runtime_of
 
@@ -126,6 +126,19 @@ async def test_a_command_that_keeps_others_waiting_is_undone_and_its_batch_goes_
     assert all(each in str(failure) for each in ("hang was undone", "command_timeout", "in hang\n"))
     assert (await replica.query(Shop.notes), runs) == (["before", "after"], [how])
     assert replica.health()
+
+
+async def test_a_replay_does_not_run_a_command_again_that_the_limit_has_ended(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    replica = await cluster.start(Shop, limits=LIMITS)
+    await replica.wait_for_leader()
+    calls = (Shop.hang, "python"), (Shop.order, "after")
+    await asyncio.gather(*(replica.submit(*each) for each in calls), return_exceptions=True)
+    await close_without_snapshot(replica)
+    may_end.set()  # Otherwise, a second run would hold up this test for ever.
+    await asyncio.to_thread(oarlock.replay, shop := Shop(), tmp_path / "a")
+    assert (shop.notes(), runs) == (["after"], ["python"])
 
 
 async def test_the_limit_ends_the_validation_of_an_argument(cluster: Cluster) -> None:

@@ -11,6 +11,7 @@ import logging
 import math
 from collections.abc import Callable
 
+from oarlock.machine.execution.on_leader.entries import OVERDUE
 from oarlock.machine.execution.on_leader.executor import Batch, Executor, RunningCommand
 from oarlock.runtime.command_thread import CommandThread
 
@@ -77,9 +78,8 @@ class CommandWatch:
 
     def overdue_error(self) -> TimeoutError:
         return TimeoutError(
-            f"{self._executor.running} was undone, because it had kept other commands waiting for "
-            f"{self._limit:g} s: correct it, or raise RuntimeLimits.command_timeout. It was at\n"
-            f"{self._thread.stack()}"
+            f"{self._executor.running} {OVERDUE} for {self._limit:g} s: correct it, or raise "
+            f"RuntimeLimits.command_timeout. It was at\n{self._thread.stack()}"
         )
 
     def end(self) -> None:

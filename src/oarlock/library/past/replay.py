@@ -128,7 +128,8 @@ def _run_with_calls(rerun: Rerun, checked: CheckedMachine, recorded: RecordedChe
 
     def repeat(command: Command) -> bool:
         logged = repeater.logged(decode_executed(command.data))
-        if command.index < first or logged.refusal:
+        failed = logged.entry.failed
+        if command.index < first or logged.refusal or (failed is not None and failed.is_overdue):
             return False
         own = repeater.run(logged.entry)
         difference = own.refusal or repeater.difference(own, logged)

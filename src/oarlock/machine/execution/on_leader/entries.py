@@ -16,6 +16,8 @@ EXECUTED, FRAGMENT = "oarlock/executed", "oarlock/fragment"
 _encode = msgspec.msgpack.encode
 EXECUTED_PREFIX, FRAGMENT_PREFIX = (b"\x92" + _encode(name) for name in (EXECUTED, FRAGMENT))
 _TRUE = _encode(True)
+OVERDUE = "was undone, because it had kept other commands waiting"
+"""Only this part of its text marks the failure of a command that `command_timeout` has ended."""
 
 
 class Diverged(IncompatibleCode):
@@ -50,6 +52,11 @@ class Failed(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The application's exception as data."""
     place: str = ""
     """A summary of its traceback."""
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the leader has ended the command, which might never have returned."""
+        return self.text.startswith("TimeoutError: ") and OVERDUE in self.text
 
 
 class Executed(msgspec.Struct, array_like=True, frozen=True, gc=False):
