@@ -18,9 +18,10 @@ from ctypes.wintypes import BOOL, DWORD, HANDLE, INT, LARGE_INTEGER, LPCWSTR, LP
 from pathlib import Path
 from typing import Any
 
-assert sys.platform == "win32"  # This also makes a type checker skip the rest on other systems.
+if sys.platform != "win32":  # This also makes a type checker skip the rest on other systems.
+    raise ImportError("this module is only for Windows")
 
-import msvcrt  # noqa: E402
+import msvcrt
 
 DELETED = ".oarlock-deleted"
 """How the name of a deleted file ends, for as long as any program has it open."""
