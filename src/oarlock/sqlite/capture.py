@@ -128,6 +128,8 @@ class DatabaseCapture:
                 )
             with closing(connect(path)) as copy:
                 copy.execute("pragma journal_mode = delete")
+            if path.stat().st_size < self._size:  # An empty file would pass for a database without tables.
+                raise OSError("its copy is too short")
 
     def close(self) -> None:
         self._is_closed = True
