@@ -9,7 +9,7 @@ import os
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -22,10 +22,11 @@ from oarlock.library.consistency.checksum_files import ChecksumFiles, read_check
 from oarlock.machine.fingerprints import SUM_BYTES
 from oarlock.raft.types import Configuration, Entry, Snapshot
 from oarlock.server.processes import PortReservation
+from oarlock.sqlite.connection import connect
 from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, RealFiles
 from oarlock.storage.segment import segment_number
 
-SHARE_READ, SHARE_WRITE = 1, 2
+SHARE_READ, SHARE_WRITE, SHARE_DELETE = 1, 2, 4
 
 
 def hold(path: Path, sharing: int) -> int:
@@ -241,3 +242,14 @@ def test_a_held_directory_is_discarded_in_the_background(file: Path) -> None:
     for thread in threads:
         thread.join()
     assert not file.parent.exists()
+
+
+def test_a_held_journal_cannot_undo_a_commit(tmp_path: Path) -> None:
+    """SQLite commits by deleting its journal. If the name lingers, the next connection rolls back."""
+    with ExitStack() as scanner, closing(connect(tmp_path / "copy.db")) as first:
+        first.executescript("begin; create table items (key)")
+        for journal in tmp_path.glob("*-journal"):
+            scanner.enter_context(held(journal, SHARE_READ | SHARE_WRITE | SHARE_DELETE))
+        first.execute("commit")
+        with closing(connect(tmp_path / "copy.db")) as second:
+            assert second.execute("select name from sqlite_schema").fetchall() == [("items",)]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import sys
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from functools import partial
@@ -82,6 +83,10 @@ def connect(path: Path) -> sqlite3.Connection:
             pragma recursive_triggers = off;
             pragma temp_store = {"file" if _has_temporary_directory() else "memory"};
         """)
+        # SQLite commits by deleting its journal. On Windows, the file can linger while a virus scanner has it
+        # open, and the next connection would then roll the transaction back.
+        if sys.platform == "win32" and connection.execute("pragma journal_mode").fetchall() == [("delete",)]:
+            connection.execute("pragma journal_mode = memory").fetchall()
     except BaseException:
         connection.close()
         raise
