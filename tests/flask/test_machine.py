@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import subprocess
 import sys
+import threading
 import weakref
 from contextlib import closing, suppress
 from pathlib import Path
@@ -129,6 +130,64 @@ def test_a_command_that_flushes_without_a_commit_fails_in_spite_of_a_teardown() 
     assert not db.session.registry.registry
 
 
+def test_a_teardown_function_can_commit_the_changes_of_a_command() -> None:
+    def commit_and_remove(error: object) -> None:
+        if error is None:
+            db.session.commit()
+        db.session.remove()
+
+    class Relying(shop_with(lambda: flask.current_app.teardown_appcontext(commit_and_remove))):
+        @oarlock.command
+        def add(self, guest: str) -> None:
+            db.session.add(Booking(guest=guest))
+            if not guest:
+                raise LookupError
+
+    (leader := leader_of(Relying)).submit(Relying.add, "ann")
+    with pytest.raises(oarlock.CommandFailed):
+        leader.submit(Relying.add, "")
+    assert leader.machine.guests() == ["ann"]
+    assert_replays(leader)
+
+
+def test_a_call_leaves_the_session_of_its_caller_alone_if_the_scope_is_the_thread(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(db.session.registry, "scopefunc", threading.get_ident)
+    (machine := Shop()).book("ann")
+    with create_app(SQLALCHEMY_BINDS={"prices": "sqlite://"}).app_context():
+        db.session.add(price := Price())
+        assert (machine.guests(), machine.book("bob")) == (["ann"], 2)
+        assert price in db.session
+
+
+def test_a_member_starts_in_a_request_and_its_methods_see_no_request() -> None:
+    class Peeking(Shop):
+        @oarlock.command
+        def run(self) -> bool:
+            return flask.has_request_context()
+
+        @oarlock.query
+        def ask(self) -> bool:
+            return flask.has_request_context()
+
+    with create_app().test_request_context(), sole_member(Peeking()) as replica:
+        assert (replica.submit(Peeking.run), replica.query(Peeking.ask)) == (False, False)
+        assert (Peeking().run(), Peeking().ask(), flask.has_request_context()) == (False, False, True)
+
+
+def test_a_query_can_have_a_second_name() -> None:
+    class Renamed(Shop):
+        @oarlock.query
+        def count(self) -> int:
+            return Booking.query.count()
+
+        size = count
+
+    with sole_member(Renamed()) as replica:
+        assert replica.query(Renamed.size) == 0
+
+
 def test_a_teardown_that_raises_undoes_its_command() -> None:
     def fail(error: object) -> None:
         if flask.g.get("fails"):
@@ -141,6 +200,7 @@ def test_a_teardown_that_raises_undoes_its_command() -> None:
 
     with pytest.raises(oarlock.CommandFailed, match="in the teardown"):
         (leader := leader_of(Failing)).submit(Failing.book_and_fail)
+    assert not db.session.registry.registry
     assert leader.machine.guests() == []
 
 
@@ -195,9 +255,15 @@ def test_a_test_can_read_through_the_engine() -> None:
         assert connection.scalar(sa.select(Booking.guest)) == "ann"
 
 
+def with_another_extension(machine: object) -> flask.Flask:
+    (app := flask.Flask("lite")).extensions["sqlalchemy"] = object()
+    return app
+
+
 @pytest.mark.parametrize(
     ("factory", "message"),
     [
+        (with_another_extension, "only supports Flask-SQLAlchemy itself"),
         (FlaskMachine.create_app, "needs a method `create_app`"),
         (lambda self: None, "has to return a Flask application, not NoneType"),
         (lambda self: flask.Flask("bare"), r"call `db.init_app\(app\)`"),

@@ -5,11 +5,13 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
+from contextlib import ExitStack
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 from weakref import WeakKeyDictionary
 
-from flask import Flask, current_app, has_app_context
+from flask import Flask, current_app, has_app_context, has_request_context
 from flask_sqlalchemy import SQLAlchemy
 
 from oarlock.errors import UsageError
@@ -63,18 +65,35 @@ class Application:
         if self._entered.call is call and has_app_context() and current_app == self.app:
             return method()
         self._entered.call = call
-        with self.app.app_context():
+        return _outside_request(partial(self._run_in_new_context, method))
+
+    def _run_in_new_context(self, method: Callable[[], T]) -> T:
+        registry: Any = self._db.session.registry
+        with ExitStack() as after_teardown, self.app.app_context():
+            # With a `scopefunc` of the program's own, this scope can already have the caller's session.
+            sessions, scope = registry.registry, registry.scopefunc()
+            if scope in sessions:
+                after_teardown.callback(sessions.__setitem__, scope, sessions.pop(scope))
+            after_teardown.callback(sessions.pop, scope, None)  # A teardown function may raise.
             try:
                 return method()
             finally:
-                self._hand_over_session()
+                if (session := sessions.get(scope)) is not None:
+                    # Teardown functions may commit, but closing would undo flushed changes in silence.
+                    end_with_call(session)
+                    session.close = lambda: None
+                    after_teardown.callback(delattr, session, "close")
 
-    def _hand_over_session(self) -> None:
-        """Let the call end the session. Flask would close it, and so undo flushed changes in silence."""
-        registry = self._db.session.registry
-        if registry.has():
-            end_with_call(registry())
-            registry.clear()
+
+def _outside_request(function: Callable[[], T]) -> T:
+    """Hide the request of a caller in this process, which a member in another one would not see either."""
+    if not has_request_context():
+        return function()
+    context = Context()
+    for variable, value in copy_context().items():
+        if type(value).__module__ != "flask.ctx":
+            context.run(variable.set, value)
+    return context.run(function)
 
 
 def application_of(machine: SqliteMachine) -> Application:
@@ -87,7 +106,7 @@ def application_of(machine: SqliteMachine) -> Application:
                 "that into a command or an upgrade"
             )
         # A member does this before it starts any thread. If a test's threads race, all use the same result.
-        found = _applications.setdefault(database, Application(machine))
+        found = _applications.setdefault(database, _outside_request(partial(Application, machine)))
     return found
 
 
@@ -120,5 +139,11 @@ def _call_factory(machine: SqliteMachine) -> Flask:
         raise UsageError(
             f"the application of {label}.create_app lacks Flask-SQLAlchemy: call `db.init_app(app)` in the "
             "factory"
+        )
+    if not isinstance(app.extensions["sqlalchemy"], SQLAlchemy):
+        raise UsageError(
+            f"{label} is a FlaskMachine, which only supports Flask-SQLAlchemy itself. With another "
+            "extension, such as Flask-SQLAlchemy-Lite, derive the class from SqliteMachine, and open "
+            "`Session(oarlock.sqlalchemy.engine(self))` in its methods"
         )
     return app

@@ -41,11 +41,12 @@ class FlaskMachine(SqliteMachine):
 
     def __init_subclass__(cls, **options: Any) -> None:
         # A mixin's methods are replaced where they are. A copy in `cls` would hide later overrides.
+        wrap = functools.cache(_in_application)  # A query can have two names.
         for base in cls.__mro__:
             for name, value in list(vars(base).items()):
                 method = original_function(value)
                 if kind_of(method) in ("command", "query", "upgrade") and method not in _wrappers:
-                    setattr(base, name, _in_application(method))
+                    setattr(base, name, wrap(method))
         super().__init_subclass__(**options)
 
     def create_app(self) -> Flask:
