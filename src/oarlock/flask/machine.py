@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 from typing import Any
-from weakref import WeakSet
 
 from flask import Flask
 from sqlalchemy import Engine
@@ -13,10 +12,8 @@ from sqlalchemy import Engine
 from oarlock.errors import UsageError
 from oarlock.flask.application import application_of, check_outside_factory
 from oarlock.machine.declare import kind_of
-from oarlock.machine.direct_calls import original_function
+from oarlock.machine.direct_calls import original_function, transparent_wrappers
 from oarlock.sqlite.machine import SqliteMachine, behind
-
-_wrappers: WeakSet[Callable[..., Any]] = WeakSet()
 
 
 class FlaskMachine(SqliteMachine):
@@ -39,13 +36,15 @@ class FlaskMachine(SqliteMachine):
                 db.session.commit()
     """
 
+    __oarlock_prepares__ = ("create_app",)
+
     def __init_subclass__(cls, **options: Any) -> None:
         # A mixin's methods are replaced where they are. A copy in `cls` would hide later overrides.
         wrap = functools.cache(_in_application)  # A query can have two names.
         for base in cls.__mro__:
             for name, value in list(vars(base).items()):
                 method = original_function(value)
-                if kind_of(method) in ("command", "query", "upgrade") and method not in _wrappers:
+                if kind_of(method) in ("command", "query", "upgrade") and method not in transparent_wrappers:
                     setattr(base, name, wrap(method))
         super().__init_subclass__(**options)
 
@@ -93,16 +92,11 @@ class FlaskMachine(SqliteMachine):
 
 
 def _in_application(method: Callable[..., Any]) -> Callable[..., Any]:
-    # The checksums of the commands include this function, and every attribute of the class that it names.
     @functools.wraps(method)
     def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
-        return _run_method(self, method, args, kwargs)
+        bound = functools.partial(method, self, *args, **kwargs)
+        # Another kind of class may share a mixin.
+        return application_of(self).run(bound) if isinstance(self, FlaskMachine) else bound()
 
-    _wrappers.add(call)
+    transparent_wrappers.add(call)
     return call
-
-
-def _run_method(machine: object, method: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-    bound = functools.partial(method, machine, *args, **kwargs)
-    # Another kind of class may share a mixin.
-    return application_of(machine).run(bound) if isinstance(machine, FlaskMachine) else bound()

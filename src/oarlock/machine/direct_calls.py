@@ -175,6 +175,10 @@ def wrap_commands(machine: type, is_command: Callable[[object], bool]) -> None:
                 setattr(base, name, GuardedCommand(value))
 
 
+transparent_wrappers: weakref.WeakSet[Callable[..., Any]] = weakref.WeakSet()
+"""The functions with which Oarlock has replaced methods. The checksums of code skip them."""
+
+
 def original_function(attribute: Any) -> Any:
     """Unwrap a `GuardedCommand`; return anything else unchanged."""
     return attribute.function if type(attribute) is GuardedCommand else attribute

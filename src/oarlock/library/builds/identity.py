@@ -31,7 +31,8 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
     """Describe the build of a state machine that is still in its initial state."""
     if not name:
         return BuildIdentity(Build(""), {})
-    used = survey.names
+    # No command names a method such as `FlaskMachine.create_app`, on which they all depend.
+    used = survey.names.union(getattr(type(adapter.backend.machine), "__oarlock_prepares__", ()))
     # Unlike `Code.sources`, this must not change with the release of Oarlock or of Python.
     modules = [*filter(is_program, source_modules(adapter, used, lambda module: _providers(module, used)))]
     files = {file for module in modules for file in (file_of(module), *_lazily_imported(module, used))}

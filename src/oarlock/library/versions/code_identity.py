@@ -31,6 +31,7 @@ from oarlock.library.versions.code_walk import (
 from oarlock.machine import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.direct_calls import transparent_wrappers
 from oarlock.machine.encoding.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 from oarlock.machine.encoding.records import Record, Style, style_of
 from oarlock.machine.evolution.nodes import Types
@@ -402,8 +403,11 @@ def _unwrapped(value: Any) -> Any:
     ):
         for name in ("__func__", "fget", "func", "__wrapped__"):
             if (inner := getattr(value, name, None)) is not None:
-                return inner
-    return value
+                value = inner
+                break
+    return (
+        vars(value)["__wrapped__"] if type(value) is FunctionType and value in transparent_wrappers else value
+    )
 
 
 def _constant(name: str, value: Any) -> str:
