@@ -175,6 +175,32 @@ async def test_a_restart_that_corrects_only_an_environment_variable_gets_a_new_m
     await until(lambda: "has started" in corrected.output, SOON)
 
 
+async def test_a_corrected_program_that_overlaps_the_former_gets_a_new_member_when_it_tries_again(
+    fleet, programs
+):
+    wrong, corrected = programs("wrong"), programs("right")
+    for each in (wrong, corrected):
+        each.send("wait")
+        await until(lambda each=each: "cannot list the backups" in each.output)
+    wrong.kill()
+    corrected.send("leave")
+    await eventually(lambda: has_ended(fleet.directory / "a"), SOON)
+    corrected.send("wait")
+    await until(lambda: "has started" in corrected.output, SOON)
+
+
+async def test_a_restart_that_corrects_only_the_code_gets_a_new_member(fleet, programs):
+    former = programs("wrong")
+    await former.wait_and_leave()
+    program = fleet.directory / "program.py"
+    program.write_text(program.read_text().replace('listdir(os.environ["KEY"])', 'listdir("right")'))
+    corrected = programs("wrong")
+    corrected.send("wait")
+    await until(lambda: "cannot list the backups" in corrected.output)
+    former.kill()
+    await until(lambda: "has started" in corrected.output, SOON)
+
+
 async def test_a_corrected_worker_gets_its_own_member_once_the_others_have_left(fleet, caplog):
     wrong = asyncio.create_task(worker_of(fleet, "mistyped/backups").start())
     await until(lambda: "cannot list the backups" in caplog.text)

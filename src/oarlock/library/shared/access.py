@@ -104,8 +104,9 @@ class SharedLink(PooledLink):
         self.updated_at = 0.0
         self._removals = removals
         self._directory = directory
-        self._start = encode(replace(start, master=gunicorn_master()))
-        self._greeting = frame(0, replace(start.greeting, process=Process.current()))
+        greeting = replace(start.greeting, process=Process.current())
+        self._start = encode(replace(start, greeting=greeting, master=gunicorn_master()))
+        self._greeting = frame(0, greeting)
         self._optional_greeting = frame(0, replace(start.greeting, files={}, optional=True))
         self._listener_check = ListenerCheck(
             start.greeting.settings.build, start.greeting.code, start.greeting.machine.module

@@ -88,6 +88,13 @@ class Hello(msgspec.Struct, frozen=True):
         changed = sorted((path, each) for path, each in self.files.items() if files.get(path, each) != each)
         return self.settings.build, crc32(repr(changed).encode())
 
+    def has_same_program(self, other: Hello) -> bool:
+        """Whether two workers are known to have the same code, build and environment variables."""
+        if self.process is None or other.process is None:
+            return False
+        has_same_code = (self.code, self.settings.build) == (other.code, other.settings.build)
+        return has_same_code and self.process.environment == other.process.environment
+
     def check(self, worker: Hello) -> None:
         """Raise `UsageError` if a worker's state machine or settings differ from the running member's."""
         what = ""

@@ -21,7 +21,7 @@ from oarlock.errors import DECODE_ERRORS, UsageError, WireError
 from oarlock.host.forks import keep_connection_from_children
 from oarlock.library.remote.messages import frame
 from oarlock.library.shared import service
-from oarlock.library.shared.messages import Hello, Process, Start, Starting, decode_greeting
+from oarlock.library.shared.messages import Hello, Start, Starting, decode_greeting
 from oarlock.wire.framing import FrameReader
 
 _POLL_SECONDS = 0.05
@@ -37,8 +37,8 @@ class WaitingRoom:
         self._listener = listener
         self._loop = asyncio.get_running_loop()
         self._workers: list[_Worker] = []
-        self._departed: dict[int, Process] = {}
-        """The workers that have left, but whose processes still run, by their IDs."""
+        self._departed: set[int] = set()
+        """The processes of the workers that have left, if they still run, and would start the same member."""
         self._needed_at = self._loop.time()
         self._expects_starter = True
 
@@ -91,17 +91,17 @@ class WaitingRoom:
         """Note who has come and gone, in the order of their arrival."""
         is_awaited = False
         for worker in self._workers:
-            if (process := worker.process) is not None:
+            if (greeting := worker.greeting) is not None and greeting.process is not None:
+                is_same = self._start.greeting.has_same_program(greeting)
                 if worker.is_stranger is None:
-                    known = {each.environment for each in self._departed.values()}
-                    worker.is_stranger = bool(known) and process.environment not in known and not is_awaited
-                if not worker.needs_member:
-                    self._departed.pop(process.id, None)  # Its process wants another member now.
+                    worker.is_stranger = not is_same and bool(self._departed) and not is_awaited
+                if worker.mismatch or not is_same:
+                    self._departed.discard(greeting.process.id)  # Its process wants another member now.
                 elif worker.transport.is_closing():
-                    self._departed[process.id] = process
+                    self._departed.add(greeting.process.id)
             is_awaited |= worker.needs_member and not worker.transport.is_closing()
         self._workers = [each for each in self._workers if not each.transport.is_closing()]
-        self._departed = {id_: each for id_, each in self._departed.items() if _is_running(id_)}
+        self._departed = {each for each in self._departed if _is_running(each)}
 
 
 class _Worker(asyncio.Protocol):
@@ -109,20 +109,19 @@ class _Worker(asyncio.Protocol):
 
     Attributes:
         mismatch: Why the member would refuse this worker, or "".
-        process: None until the greeting has arrived.
-        is_stranger: Whether it has come after all others had left, and with other environment variables,
-            such as a corrected key. None until that is known.
+        greeting: None until it has arrived.
+        is_stranger: Whether it has come after all others had left, and with other code or environment
+            variables than the member's, such as a corrected key. None until that is known.
     """
 
     def __init__(self, member: Hello) -> None:
         self.transport: asyncio.Transport
         self.received = b""
         self.mismatch = ""
-        self.process: Process | None = None
+        self.greeting: Hello | None = None
         self.is_stranger: bool | None = None
         self._member = member
         self._frames = FrameReader()
-        self._listens = False
         self._told = ""
 
     @property
@@ -138,15 +137,15 @@ class _Worker(asyncio.Protocol):
         self.received += data
         try:
             for each in self._frames.feed(data):
-                greeting = decode_greeting(each.payload)
-                self._listens, self.process = greeting.knows_starting, greeting.process
-                self._member.check(greeting)
+                self.greeting = decode_greeting(each.payload)
+                self._member.check(self.greeting)
         except (UsageError, WireError, *DECODE_ERRORS) as error:
             self.mismatch = str(error)
 
     def tell(self, warning: str) -> None:
         reason = self.mismatch or warning
-        if self._listens and reason != self._told and not self.transport.is_closing():
+        listens = self.greeting is not None and self.greeting.knows_starting
+        if listens and reason != self._told and not self.transport.is_closing():
             self._told = reason
             self.transport.write(frame(0, Starting(reason)))
 
