@@ -9,7 +9,8 @@ import sys
 import pytest
 
 import oarlock
-from oarlock.library.shared import access, waiting_room
+from oarlock.library.shared import access, service, waiting_room
+from oarlock.storage import DataDir
 from tests.library.fleet import Counter, fleet_in
 from tests.polling import PATIENCE, eventually, until
 from tests.shared_member import has_ended
@@ -20,6 +21,7 @@ pytestmark = pytest.mark.processes
 APP = """
 import os, oarlock
 from oarlock.sync import Replica
+from oarlock.storage import DataDir
 from tests.library.fleet import Counter
 
 print("worker", os.getpid(), flush=True)
@@ -154,6 +156,24 @@ async def test_a_start_outlasts_the_attempts_of_a_worker(fleet, programs):
     worker.send("wait")
     await until(lambda: "has started" in worker.output)
     assert "gives up its start" not in worker.output
+
+
+@pytest.mark.parametrize("comes_back", [True, False])
+async def test_a_member_that_has_started_between_two_attempts_waits_while_the_worker_runs(
+    fleet, programs, comes_back
+):
+    worker = programs("late")
+    await worker.wait_and_leave()
+    (fleet.directory / "late").mkdir()
+    await until(lambda: DataDir.in_use_before(fleet.directory / "a"))
+    if comes_back:
+        await asyncio.sleep(service.LINGER_SECONDS + 2)
+        assert not await has_ended(fleet.directory / "a")
+        worker.send("wait")
+        await until(lambda: "has started" in worker.output)
+    else:
+        worker.kill()
+        await eventually(lambda: has_ended(fleet.directory / "a"), SOON)
 
 
 @pytest.mark.parametrize("former", ["is reaped", "is a zombie", "ends later", "is the same process"])

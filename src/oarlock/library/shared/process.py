@@ -128,6 +128,9 @@ async def _run(
     except OarlockError as error:
         await _refuse(error, listener, room)
         return
+    if not await room.wait_for_retry():
+        await _close(access)
+        return
     service = SharedService(access, start.greeting, files)
     try:
         room.hand_over(service.protocol)

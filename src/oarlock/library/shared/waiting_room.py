@@ -56,6 +56,23 @@ class WaitingRoom:
         finally:
             logger.removeHandler(warnings)
 
+    async def wait_for_retry(self) -> bool:
+        """Keep a member that has started between two attempts of a worker. Return whether it is still needed.
+
+        Otherwise, it would stop before the next attempt, and that one would have to load the state again.
+        """
+        self._follow_workers()
+        if not self._departed:
+            return True
+        while self._is_needed():
+            if any(each.greeting and each.needs_member for each in self._workers):
+                return True
+            if any(each.is_stranger for each in self._workers):  # It starts the next process.
+                return False
+            await asyncio.sleep(_POLL_SECONDS)
+            await self._admit()
+        return False
+
     def hand_over(self, protocol: Callable[[], asyncio.Protocol]) -> None:
         """Pass each connection to a new protocol, with the data that has arrived so far."""
         for worker in self._workers:
