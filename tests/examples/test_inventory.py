@@ -41,7 +41,7 @@ RUN_BY = {
     "docs/guide/library/django-tasks.md": ["django/test_guide.py"] * 4,
     "docs/guide/library/django.md": [REMOTE] * 4,
     "docs/guide/library/embed.md": [LIBRARY] * 4,
-    "docs/guide/library/flask-sqlalchemy.md": ["sqlalchemy/test_flask.py"] * 6,
+    "docs/guide/library/flask-sqlalchemy.md": ["flask/test_guide.py"] * 6,
     "docs/guide/library/from-kazoo.md": [OTHER_LIBRARY, REMOTE],
     "docs/guide/library/from-pysyncobj.md": [OTHER_LIBRARY, KILL_ALL] * 3 + [LIBRARY] * 2,
     "docs/guide/library/jobs.md": ["library/named/test_jobs.py"] * 3,
