@@ -28,7 +28,7 @@ from oarlock.library.backup import schedule as backup_schedule
 from oarlock.library.backup.catalog import Catalog
 from oarlock.library.backup.places import StoreFailure
 from oarlock.library.backup.store import BackupStore, open_backup
-from oarlock.library.backups import write_backup
+from oarlock.library.backup_file import write_backup
 from oarlock.library.replica import Replica
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.snapshot_file import Label

@@ -25,7 +25,7 @@ import pytest
 import oarlock
 from oarlock.host import forked_work, native_threads
 from oarlock.library import large_captures
-from oarlock.library.backups import read_backup
+from oarlock.library.backup_file import read_backup
 from oarlock.library.consistency import replica_check
 from oarlock.library.shared.messages import _different_field
 from oarlock.machine import CaptureFailed, MachineAdapter

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from oarlock import Backups
 from oarlock.library.backup.source import StoreSource
-from oarlock.library.backups import write_backup
+from oarlock.library.backup_file import write_backup
 from oarlock.library.config_files import MemberFile, read_file
 from oarlock.library.membership import new_member
 from oarlock.raft import Configuration, Member

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from oarlock.library.backups import back_up, read_backup
+from oarlock.library.backup_file import back_up, read_backup
 from oarlock.library.past.replay import newest_snapshot
 from oarlock.machine.execution.on_leader import executor
 from oarlock.sqlite.statement_log import SqliteLog

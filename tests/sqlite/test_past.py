@@ -16,7 +16,7 @@ import pytest
 import oarlock
 from oarlock.cli import run
 from oarlock.cli.replica.past import MemberPast
-from oarlock.library.backups import write_backup
+from oarlock.library.backup_file import write_backup
 from oarlock.library.member import snapshot_timing
 from oarlock.library.past import repeated_calls
 from oarlock.library.versions.features import Features

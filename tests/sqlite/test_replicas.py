@@ -18,7 +18,7 @@ import pytest
 
 import oarlock
 from oarlock.cli.replica.past import MemberPast
-from oarlock.library.backups import write_backup
+from oarlock.library.backup_file import write_backup
 from oarlock.library.member import snapshot_timing
 from oarlock.library.past.past import Past
 from oarlock.storage.files import DiskUsage, RealFiles

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from oarlock.library.backups import read_backup, write_backup
+from oarlock.library.backup_file import read_backup, write_backup
 from oarlock.storage import DiskSnapshots
 from oarlock.storage.snapshot_file import PIECE_BYTES, SYNC_BYTES, checksum_of
 from oarlock.testing.snapshot_suite import make_snapshot

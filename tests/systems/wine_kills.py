@@ -23,7 +23,7 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.library.backups import BackupFile
+from oarlock.library.backup_file import BackupFile
 from oarlock.library.consistency import checksum_files
 from oarlock.server.processes import PortReservation
 from oarlock.storage.segment import SEGMENT_HEADER_BYTES, decode_segment_header

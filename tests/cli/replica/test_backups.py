@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from oarlock.cli import run
-from oarlock.library import backups
+from oarlock.library import backup_file
 from tests.library.past import test_past
 from tests.library.past.test_past import CLASS, rows_at
 from tests.library.stores import Store
@@ -45,9 +45,9 @@ def test_a_link_is_followed(cli, data, tmp_path):
 
 def test_a_named_pipe_is_written_to_if_it_has_a_reader(cli, data, tmp_path, monkeypatch):
     os.mkfifo(pipe := tmp_path / "pipe")
-    monkeypatch.setattr(backups, "READER_SECONDS", 0.1)
+    monkeypatch.setattr(backup_file, "READER_SECONDS", 0.1)
     assert "no program reads this pipe" in cli("replica", "backup", data, pipe, code=1)
-    monkeypatch.setattr(backups, "READER_SECONDS", PATIENCE)
+    monkeypatch.setattr(backup_file, "READER_SECONDS", PATIENCE)
     with ThreadPoolExecutor() as pool:
         received = pool.submit(pipe.read_bytes)
         cli("replica", "backup", data, pipe)
@@ -56,7 +56,7 @@ def test_a_named_pipe_is_written_to_if_it_has_a_reader(cli, data, tmp_path, monk
 
 
 def test_sigterm_leaves_no_temporary_file(cli, data, tmp_path, monkeypatch):
-    monkeypatch.setattr(backups.BlockWriter, "finish", lambda *_: signal.raise_signal(signal.SIGTERM))
+    monkeypatch.setattr(backup_file.BlockWriter, "finish", lambda *_: signal.raise_signal(signal.SIGTERM))
     previous = signal.signal(signal.SIGTERM, signal.SIG_DFL)
     try:
         cli("replica", "backup", data, "file", code=130)

@@ -16,7 +16,7 @@ from oarlock.library.backup import schedule as backup_schedule
 from oarlock.library.backup import source as backup_source
 from oarlock.library.backup.schedule import BackupSchedule
 from oarlock.library.backup.store import BackupStore, open_backup
-from oarlock.library.backups import write_backup
+from oarlock.library.backup_file import write_backup
 from oarlock.monitoring.doctor import diagnose
 from oarlock.node import backup_lobby
 from tests.library.fleet import Counter, fleet_in

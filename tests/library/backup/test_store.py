@@ -10,7 +10,7 @@ import oarlock
 from oarlock.library.backup import places
 from oarlock.library.backup.sites import Site
 from oarlock.library.backup.store import BackupStore, open_backup
-from oarlock.library.backups import write_backup
+from oarlock.library.backup_file import write_backup
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.snapshot_file import Label
 

@@ -9,7 +9,7 @@ from tempfile import mkdtemp
 import pytest
 
 import oarlock
-from oarlock.library.backups import read_backup
+from oarlock.library.backup_file import read_backup
 from oarlock.library.past.replay import newest_snapshot
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite.plain.exporting import export

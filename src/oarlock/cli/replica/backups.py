@@ -90,7 +90,7 @@ def _is_standard_output(file: str) -> bool:
 
 
 def _to_stream(stream: BinaryIO, is_plain: bool) -> Write:
-    from oarlock.library.backups import stream_backup
+    from oarlock.library.backup_file import stream_backup
     from oarlock.storage.snapshot_file import Label
 
     def write(snapshot: Snapshot, chunks: Iterable[bytes], build: str | None) -> None:
@@ -108,7 +108,7 @@ def _to_stream(stream: BinaryIO, is_plain: bool) -> Write:
 
 
 def _to_file(file: str, is_plain: bool) -> Write:
-    from oarlock.library.backups import check_target, write_backup
+    from oarlock.library.backup_file import check_target, write_backup
 
     if "://" in file:
         raise UsageError("FILE cannot be a URL: give -, and pipe the backup into a program that uploads it")
@@ -158,7 +158,7 @@ def _request_snapshot(data_dir: Path, timeout: float) -> None:
 
 
 def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
-    from oarlock.library.backups import read_backup
+    from oarlock.library.backup_file import read_backup
     from oarlock.library.member.admin_requests import is_running, response_to
     from oarlock.library.past.past import Past
     from oarlock.library.past.replay import newest_snapshot

@@ -156,7 +156,7 @@ def _show_member(path: Path) -> None:
 
 def _examine(path: Path) -> RecoveredMember:
     """Describe a member without taking its lock, so that it may be running, or start meanwhile."""
-    from oarlock.library.backups import ReadOnlyFiles
+    from oarlock.library.backup_file import ReadOnlyFiles
     from oarlock.node.force_new_cluster import examine
     from oarlock.storage.datadir import unusable
 

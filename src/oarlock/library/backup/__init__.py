@@ -1,8 +1,8 @@
-"""Scheduled backups, and the restore. `oarlock.library.backups` has the format of the file.
+"""Scheduled backups, and the restore. `oarlock.library.backup_file` has the format of the file.
 
 `settings` has the public `Backups`. `schedule` writes one when it is due, after a `row_check`, and `sharing`
 notices members with different locations. `source` brings a member without data back, with `restore`.
 
-`store` is the location. `places` and `s3` read and write files there, `channel` limits the time for that,
-`catalog` decides what their names mean, and `sites` tells their writers apart.
+`store` is the location. `places` and `s3` read and write files there, `store_thread` limits the time for
+that, `catalog` decides what their names mean, and `sites` tells their writers apart.
 """

@@ -10,7 +10,7 @@ from typing import cast
 
 from oarlock.host.files import open_binary
 from oarlock.library.backup.store import open_backup
-from oarlock.library.backups import BackupFile
+from oarlock.library.backup_file import BackupFile
 from oarlock.library.identity import BootstrapArguments, cluster_id, either_token
 from oarlock.machine import StateMachine
 from oarlock.node.ports import Bootstrap

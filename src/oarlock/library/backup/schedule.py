@@ -26,7 +26,7 @@ from oarlock.library.backup.settings import Backups
 from oarlock.library.backup.sharing import Sharing
 from oarlock.library.backup.sites import Site
 from oarlock.library.backup.store import BackupStore
-from oarlock.library.backups import BackupFile
+from oarlock.library.backup_file import BackupFile
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
 from oarlock.machine.built_in.extensions import BUILT_IN

@@ -17,10 +17,10 @@ from oarlock.errors import StorageError
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.threads import start_thread
 from oarlock.library.backup.catalog import Catalog, Listed
-from oarlock.library.backup.channel import Channel
 from oarlock.library.backup.places import Place, StoreFailure, is_url, resolved, shown
 from oarlock.library.backup.sites import Site
-from oarlock.library.backups import BackupFile, stream_backup
+from oarlock.library.backup.store_thread import StoreThread
+from oarlock.library.backup_file import BackupFile, stream_backup
 from oarlock.node.rules import has_forked
 from oarlock.raft.types import StoredSnapshot
 from oarlock.storage.files import File
@@ -60,7 +60,7 @@ class BackupStore:
         self._turn = asyncio.Lock()
         self._limits: dict[str, float] = {}
         """The time limit for the steps of each function that was passed to `call`."""
-        self._channel: Channel
+        self._thread: StoreThread
         self._connect()
         self._unverified = ""
         """The name of an upload that could not be read back."""
@@ -68,32 +68,32 @@ class BackupStore:
         """What the last pruning has read, so that the next one need not open every backup again."""
 
     def _connect(self) -> None:
-        self._channel = Channel(self._location, STALL_SECONDS)
-        self._close_channel = weakref.finalize(self, self._channel.close)
-        self._close_channel.atexit = False
+        self._thread = StoreThread(self._location, STALL_SECONDS)
+        self._close_thread = weakref.finalize(self, self._thread.close)
+        self._close_thread.atexit = False
 
     @property
     def is_silent(self) -> bool:
         """Whether the running step would have stalled, had its limit not been raised."""
-        since = self._channel.busy_since
+        since = self._thread.busy_since
         return since is not None and monotonic() > since + STALL_SECONDS
 
     async def call(self, function: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Run a function in a thread, after all earlier calls. It has ended when this method has."""
         async with self._turn:
-            failed_at = self._channel.failed_at
-            if self._channel.is_closed or (failed_at and monotonic() > failed_at + _RECONNECT_SECONDS):
+            failed_at = self._thread.failed_at
+            if self._thread.is_closed or (failed_at and monotonic() > failed_at + _RECONNECT_SECONDS):
                 self.close()
                 self._connect()
-            channel, kind = self._channel, function.__name__
-            channel.limit, channel.longest = self._limits.get(kind, STALL_SECONDS), 0.0
+            thread, kind = self._thread, function.__name__
+            thread.limit, thread.longest = self._limits.get(kind, STALL_SECONDS), 0.0
             try:
                 result = await self._in_thread(partial(function, *arguments))
-                self._limits[kind] = max(STALL_SECONDS, _MARGIN * channel.longest)
+                self._limits[kind] = max(STALL_SECONDS, _MARGIN * thread.longest)
                 return result
             finally:
-                if channel.has_stalled:  # The step may only be slow, like S3's copy of a large file.
-                    self._limits[kind] = max(min(2 * channel.limit, _STALL_SECONDS_MAX), channel.limit)
+                if thread.has_stalled:  # The step may only be slow, like S3's copy of a large file.
+                    self._limits[kind] = max(min(2 * thread.limit, _STALL_SECONDS_MAX), thread.limit)
 
     async def _in_thread(self, function: Callable[[], T]) -> T:
         outcome: Future[T] = Future()
@@ -117,17 +117,17 @@ class BackupStore:
 
     def close(self) -> None:
         """Disconnect, and make the running call fail. This does not block."""
-        self._close_channel()
+        self._close_thread()
 
     def path_of(self, name: str) -> str:
         """Return what messages call a file."""
         return f"{self.name.rstrip('/')}/{name}" if name else self.name
 
     def catalog(self) -> Catalog:
-        return Catalog(self._channel.run("list the backups", lambda place: place.names()))
+        return Catalog(self._thread.run("list the backups", lambda place: place.names()))
 
     def open(self, name: str) -> BackupFile:
-        return BackupFile(self.path_of(name), lambda: cast(File, _Reader(self._channel, name)))
+        return BackupFile(self.path_of(name), lambda: cast(File, _Reader(self._thread, name)))
 
     def content_of(self, listed: Listed) -> StoredSnapshot | None:
         """Return the metadata of a backup, or None if its end is missing or damaged."""
@@ -169,11 +169,11 @@ class BackupStore:
 
     def add(self, new: Listed, source: BackupFile, label: Label, member: int) -> bool:
         """Upload a backup and read it back. Only then it gets its name, unless another member was faster."""
-        channel, began = self._channel, monotonic()
+        thread, began = self._thread, monotonic()
         temporary = f"unfinished-{new.history:x}-{member:x}-{secrets.token_hex(8)}.tmp"
         self._clear_uploads(new.history, member)
         try:
-            channel.run("write a backup", partial(_upload, channel, temporary, source, label))
+            thread.run("write a backup", partial(_upload, thread, temporary, source, label))
             self._unverified = temporary
             self.open(temporary).verify()
             self._unverified = ""
@@ -181,7 +181,7 @@ class BackupStore:
             if last is not None and last.number >= new.number:
                 return False
             # S3 copies the whole file in this step.
-            channel.run("name the new backup", lambda it: it.rename(temporary, new.name), monotonic() - began)
+            thread.run("name the new backup", lambda it: it.rename(temporary, new.name), monotonic() - began)
         finally:
             with suppress(StoreFailure):  # If it is still there afterwards, the next backup deletes it.
                 self._remove([temporary])
@@ -196,7 +196,7 @@ class BackupStore:
             self._remove(uploads)
         except StoreFailure:  # A store that forbids deletions still gets its backups, if it can be read.
             if self._unverified in uploads:
-                _Reader(self._channel, self._unverified).read(0, 1)
+                _Reader(self._thread, self._unverified).read(0, 1)
 
     def prune(self, new: Listed, keep: int, before: Catalog) -> None:
         """Delete what a verified backup has made obsolete, including the uploads that began before it."""
@@ -240,36 +240,36 @@ class BackupStore:
 
     def _remove(self, names: Iterable[str]) -> None:
         for name in names:
-            self._channel.run(f"delete {name}", partial(_remove, name))
+            self._thread.run(f"delete {name}", partial(_remove, name))
 
 
 class _Reader:
     """As much of a `File` as reading a backup takes."""
 
-    def __init__(self, channel: Channel, name: str) -> None:
-        self._channel = channel
+    def __init__(self, thread: StoreThread, name: str) -> None:
+        self._thread = thread
         self._name = name
         self._action = f"read {name or 'the backup'}"
 
     def size(self) -> int:
-        return self._channel.run(self._action, lambda place: place.size(self._name))
+        return self._thread.run(self._action, lambda place: place.size(self._name))
 
     def read(self, offset: int, size: int) -> bytes:
-        return self._channel.run(self._action, lambda place: place.read(self._name, offset, size))
+        return self._thread.run(self._action, lambda place: place.read(self._name, offset, size))
 
     def close(self) -> None:
         """Nothing stays open between two reads."""
 
 
-def _upload(channel: Channel, name: str, source: BackupFile, label: Label, place: Place) -> None:
+def _upload(thread: StoreThread, name: str, source: BackupFile, label: Label, place: Place) -> None:
     with place.create(name, source.footer.stored.size) as append:
 
         def write(data: bytes) -> None:
-            channel.note_progress()
+            thread.note_progress()
             append(data)
 
         stream_backup(write, source.snapshot, source.chunks(), label)
-        channel.note_progress()
+        thread.note_progress()
 
 
 def _remove(name: str, place: Place) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 
 from oarlock.errors import DiskFailure, IncompatibleCode, OarlockError, StorageError
 from oarlock.host.pauses import activity
-from oarlock.library.backups import read_backup, write_backup
+from oarlock.library.backup_file import read_backup, write_backup
 from oarlock.library.builds.identity import identify_build
 from oarlock.library.builds.tracker import BuildTracker
 from oarlock.library.consistency.checksum_files import (

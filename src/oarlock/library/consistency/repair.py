@@ -19,7 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from oarlock.errors import OarlockError
-from oarlock.library.backups import back_up
+from oarlock.library.backup_file import back_up
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.deployment_watch import DeploymentWatch
 from oarlock.library.large_captures import LargeCaptures

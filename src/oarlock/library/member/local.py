@@ -37,7 +37,7 @@ from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
 from oarlock.library.backup.places import check_usable_here
 from oarlock.library.backup.row_check import RowCheck
 from oarlock.library.backup.schedule import BackupSchedule
-from oarlock.library.backups import BackupFile, back_up, check_target
+from oarlock.library.backup_file import BackupFile, back_up, check_target
 from oarlock.library.changes import StateChange
 from oarlock.library.connections import setup_problem
 from oarlock.library.consistency.watchdog import Watchdog

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from oarlock.caching import cached_property
 from oarlock.errors import DataDirError, IncompatibleCode, StorageError, UsageError
-from oarlock.library.backups import ReadOnlyFiles
+from oarlock.library.backup_file import ReadOnlyFiles
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import RecordedChecksums, read_all_checksums
 from oarlock.library.consistency.randomness_in_commands import randomness_warnings

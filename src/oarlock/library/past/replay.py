@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 
 from oarlock.errors import IncompatibleCode, UsageError
-from oarlock.library.backups import read_backup
+from oarlock.library.backup_file import read_backup
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import RecordedChecksums
 from oarlock.library.past.past import Past, Rerun, install

@@ -19,7 +19,7 @@ from oarlock.host.descriptors import is_in_reserve, open_files_max, raise_limit
 from oarlock.host.forks import keep_from_children
 from oarlock.host.listening import open_port
 from oarlock.library.access import Access
-from oarlock.library.backups import read_backup
+from oarlock.library.backup_file import read_backup
 from oarlock.library.config_files import Credentials
 from oarlock.library.in_thread import in_thread
 from oarlock.library.past.replay import newest_snapshot

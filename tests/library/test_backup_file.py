@@ -2,7 +2,7 @@
 
 import pytest
 
-from oarlock.library.backups import read_backup, write_backup
+from oarlock.library.backup_file import read_backup, write_backup
 from oarlock.raft.types import Configuration, Snapshot
 
 

@@ -1,4 +1,4 @@
-"""`Channel`: one connection to a store, with the only thread that uses it.
+"""`StoreThread`: one connection to a store, with the only thread that uses it.
 
 A driver may block for ever, and nothing can interrupt a thread. So the driver runs in a thread that holds no
 lock of the member and writes none of its files, and the caller waits for it only so long.
@@ -20,12 +20,12 @@ T = TypeVar("T")
 THREADS_MAX = 8
 """Closing a connection usually ends its thread, but nothing ends one that hangs in a dead mount."""
 
-_running: set[Channel] = set()
-"""The channels whose threads have not ended yet."""
+_running: set[StoreThread] = set()
+"""The threads that have not ended yet."""
 
 
-class Channel:
-    """Runs one step at a time. Once a step has stalled, the channel is closed, and takes no further one.
+class StoreThread:
+    """Runs one step at a time. Once a step has stalled, the thread is closed, and takes no further one.
 
     Attributes:
         limit: The seconds for which a step may make no progress.
@@ -52,7 +52,7 @@ class Channel:
         return bool(self._closed_because)
 
     def run(self, action: str, step: Callable[[Place], T], extra_seconds: float = 0.0) -> T:
-        """Run a step in the channel's thread, and wait for it. Raises `StoreFailure` or its own error."""
+        """Run a step in this thread, and wait for it. Raises `StoreFailure` or its own error."""
         self._check_open()
         if self not in _running:
             self._start_thread(action)
@@ -119,7 +119,7 @@ class Channel:
         try:
             while (each := self._steps.get()) is not None:
                 self._outcomes.put(self._outcome_of(*each))
-                del each  # It may refer to the store, which closes this channel when it is dropped.
+                del each  # It may refer to the store, which closes this thread when it is dropped.
         finally:
             self._disconnect()  # The connection may have been made after `close`.
             _running.discard(self)

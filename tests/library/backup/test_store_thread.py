@@ -7,13 +7,13 @@ import threading
 
 import pytest
 
-from oarlock.library.backup import channel, places
+from oarlock.library.backup import places, store_thread
 from oarlock.library.backup import store as stores
 from oarlock.library.backup.catalog import Catalog
 from oarlock.library.backup.places import StoreFailure
 from oarlock.library.backup.restore import restore_member
 from oarlock.library.backup.store import BackupStore, open_backup
-from oarlock.library.backups import write_backup
+from oarlock.library.backup_file import write_backup
 from oarlock.library.identity import BootstrapArguments
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.snapshot_file import Label
@@ -67,7 +67,7 @@ async def test_a_call_waits_for_the_one_before(store, monkeypatch):
 
 async def test_each_stall_doubles_the_limit_and_hanging_threads_do_not_pile_up(store, monkeypatch):
     monkeypatch.setattr(stores, "STALL_SECONDS", 0.01)
-    monkeypatch.setattr(channel, "THREADS_MAX", 3)
+    monkeypatch.setattr(store_thread, "THREADS_MAX", 3)
     gate = Gate(monkeypatch, "names")
     limits = []
     while True:
@@ -77,7 +77,7 @@ async def test_each_stall_doubles_the_limit_and_hanging_threads_do_not_pile_up(s
             await store.call(store.catalog)
         if "3 earlier calls still wait" in str(raised.value):
             break
-        limits.append(store._channel.limit)
+        limits.append(store._thread.limit)
     assert limits[:3] == [0.01, 0.02, 0.04]
     assert len(gate.threads) <= 3
     await gate.drain()
