@@ -17,6 +17,6 @@ client imports none at all. The modules beside them are what several packages sh
   `security` has the credentials of clients, and `config_files` reads the files of members and clients.
 - **The class.** `type_reference` names it for another process, `source_code` tells whether two processes have
   the same code, and `no_state` stands in if there is none.
-- **Copies of the state.** `backup_file` has the format of a backup. `large_captures` and `in_thread` keep such
-  work from pausing the member.
+- **Copies of the state.** `backup_file` has the format of a backup. `large_captures` and `in_thread` keep
+  such work from pausing the member.
 """

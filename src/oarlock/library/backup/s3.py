@@ -10,8 +10,8 @@ from typing import Any, NoReturn
 from oarlock.host.concurrency.threads import start_thread
 
 _READ_SECONDS = 3600
-"""A server may be silent while it copies a large file, and s3fs would give up after 15 s. `StoreThread` decides
-when a call has stalled."""
+"""A server may be silent while it copies a large file, and s3fs would give up after 15 s. `StoreThread`
+decides when a call has stalled."""
 
 
 def is_s3fs(driver: type) -> bool:
