@@ -5,6 +5,7 @@ from __future__ import annotations
 import _winapi
 import asyncio
 import ctypes
+import errno
 import os
 import threading
 import time
@@ -22,8 +23,11 @@ from oarlock.library.consistency.checksum_files import ChecksumFiles, read_check
 from oarlock.machine.fingerprints import SUM_BYTES
 from oarlock.raft.types import Configuration, Entry, Snapshot
 from oarlock.server.processes import PortReservation
+from oarlock.sqlite.capture import DatabaseCapture
 from oarlock.sqlite.connection import connect
-from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, RealFiles
+from oarlock.sqlite.working_copy import WorkingCopy
+from oarlock.storage import DataDir, DiskSnapshots, DiskSpace, DiskStorage, RealFiles
+from oarlock.storage.archive import Archive, archived_files
 from oarlock.storage.segment import segment_number
 
 SHARE_READ, SHARE_WRITE, SHARE_DELETE = 1, 2, 4
@@ -132,6 +136,14 @@ def test_a_directory_is_flushed_and_a_failure_is_not_retried(tmp_path: Path, mon
     assert results == [1, 0]
 
 
+@pytest.mark.parametrize("code", [21, 23, 27, 29, 30, 31, 1117])
+def test_a_failing_disk_is_not_taken_for_a_lack_of_permission(file: Path, code: int, monkeypatch) -> None:
+    monkeypatch.setattr(windows_files, "_flush_file_buffers", lambda _: ctypes.set_last_error(code) and 0)
+    with closing(RealFiles().open(file)) as opened, pytest.raises(OSError, match=f"Error {code}") as caught:
+        opened.fdatasync()
+    assert (type(caught.value), caught.value.errno) == (OSError, errno.EIO)
+
+
 def test_offsets_beyond_four_gigabytes_reach_the_system(file: Path) -> None:
     with closing(RealFiles().open(file)) as opened:
         assert opened.read(1 << 32, 4) == b""
@@ -170,14 +182,36 @@ async def test_appends_go_on_while_an_old_segment_is_held(tmp_path: Path) -> Non
     await log.close()
 
 
-def test_a_held_snapshot_is_deleted_later(tmp_path: Path) -> None:
-    snapshots = DiskSnapshots(tmp_path)
+@pytest.fixture
+def archive(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Archive:
+    """An archive for which nobody may wait, because the log's writer needs its lock, too."""
+    monkeypatch.setattr(time, "sleep", lambda _: pytest.fail("it has slept"))
+    return Archive(RealFiles(), tmp_path, 1, seconds=3600, bytes_max=1 << 20, date=time.time)
+
+
+def test_a_held_snapshot_is_archived_later(tmp_path: Path, archive: Archive) -> None:
+    (directory := tmp_path / "snapshots").mkdir()
+    snapshots = DiskSnapshots(directory, space=DiskSpace(RealFiles(), directory, 4096, archive))
     snapshots.load()
-    for index in (1, 2):
+    for index in (1, 2, 3):
         snapshots.write(Snapshot(index, 1, Configuration()), [b"state"])
-    with held(oldest := min(tmp_path.iterdir())), files.without_waiting():
+    snapshots.keep([2])
+    archive.want_snapshot(2)  # Otherwise, it would be too close to the previous one.
+    with held(oldest := min(directory.glob("*.snap")), SHARE_READ | SHARE_WRITE):
         snapshots.keep([])
     snapshots.keep([])
+    assert not oldest.exists()
+    assert sorted(each.last_index for each in archived_files(RealFiles(), tmp_path)) == [1, 2]
+
+
+def test_held_checksums_are_archived_later(tmp_path: Path, archive: Archive) -> None:
+    stored = ChecksumFiles(tmp_path / "sums", 1, 0, archive=archive)
+    for index in (1, 2):
+        stored.add_results(index, bytes(SUM_BYTES))
+        stored.close()
+    with held(oldest := min((tmp_path / "sums").iterdir()), SHARE_READ | SHARE_WRITE):
+        stored.tidy(1)
+    stored.tidy(1)
     assert not oldest.exists()
 
 
@@ -253,3 +287,10 @@ def test_a_held_journal_cannot_undo_a_commit(tmp_path: Path) -> None:
         first.execute("commit")
         with closing(connect(tmp_path / "copy.db")) as second:
             assert second.execute("select name from sqlite_schema").fetchall() == [("items",)]
+
+
+def test_a_copy_leaves_wal_mode_without_a_journal_file(tmp_path: Path) -> None:
+    (tmp_path / "copy.db-journal").mkdir()  # SQLite cannot use this name.
+    with closing(WorkingCopy(tmp_path, lambda _: None, has_member=False)) as source:
+        DatabaseCapture(source).copy_to(tmp_path / "copy.db")
+    assert (tmp_path / "copy.db").read_bytes()[18:20] == b"\1\1"

@@ -40,6 +40,8 @@ _INVALID_HANDLE = HANDLE(-1).value
 _INVALID_FUNCTION, _ACCESS_DENIED, _SHARING_VIOLATION, _LOCK_VIOLATION, _HANDLE_EOF = 1, 5, 32, 33, 38
 _HANDLE_DISK_FULL, _NOT_SUPPORTED, _INVALID_PARAMETER, _DIR_NOT_EMPTY = 39, 50, 87, 145
 _USER_MAPPED_FILE, _DISK_QUOTA_EXCEEDED = 1224, 1295
+_DEVICE_ERRORS = range(20, 32)
+"""The errors of a failing disk, such as `ERROR_CRC`. Python would make a `PermissionError` of them."""
 
 HELD = frozenset({_SHARING_VIOLATION, _LOCK_VIOLATION, _USER_MAPPED_FILE})
 """The errors which say that another program has a file open. The call has had no effect."""
@@ -87,8 +89,9 @@ def _last_error(path: Path | None = None, target: Path | None = None) -> OSError
     error = OSError(0, text, path and str(path), code, target and str(target))
     if code in (_HANDLE_DISK_FULL, _DISK_QUOTA_EXCEEDED):
         error.errno = errno.ENOSPC
-    elif error.errno == errno.EINVAL:  # Python's default, which callers take for "not supported".
-        error.errno = errno.EIO
+    elif code in _DEVICE_ERRORS or error.errno == errno.EINVAL:  # Callers take EINVAL for "not supported".
+        error = OSError(errno.EIO, text, error.filename, None, error.filename2)
+        error.winerror = code
     return error
 
 

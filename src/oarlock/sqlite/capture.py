@@ -20,7 +20,7 @@ from oarlock.host.files import discard_tree, open_binary
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots.state_sums import StateSums
 from oarlock.sqlite.checksums import add_checksums
-from oarlock.sqlite.connection import code_of, connect
+from oarlock.sqlite.connection import MODE_WITHOUT_WAL, code_of, connect
 from oarlock.sqlite.damage import hints_at_damage
 from oarlock.sqlite.resources import Resources
 from oarlock.sqlite.space import WAL_BYTES
@@ -127,7 +127,7 @@ class DatabaseCapture:
                     progress=lambda *_: self._check_progress(path, self.disk_bytes / 4),
                 )
             with closing(connect(path)) as copy:
-                copy.execute("pragma journal_mode = delete")
+                copy.execute(f"pragma journal_mode = {MODE_WITHOUT_WAL}")
             if path.stat().st_size < self._size:  # An empty file would pass for a database without tables.
                 raise OSError("its copy is too short")
 

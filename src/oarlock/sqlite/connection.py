@@ -67,6 +67,9 @@ _LIMITS = {
 """The defaults of the oldest supported SQLite. Some builds allow more, so a command would fail on others."""
 _CACHE_KIB = 16 << 10
 """The page cache of a connection, and the memory in which it sorts."""
+MODE_WITHOUT_WAL = "memory" if sys.platform == "win32" else "delete"
+"""SQLite commits by deleting its journal. On Windows, the file can linger while a virus scanner has it open,
+and the next connection would then roll the transaction back. Leaving WAL mode is a transaction, too."""
 
 
 def connect(path: Path) -> sqlite3.Connection:
@@ -83,10 +86,8 @@ def connect(path: Path) -> sqlite3.Connection:
             pragma recursive_triggers = off;
             pragma temp_store = {"file" if _has_temporary_directory() else "memory"};
         """)
-        # SQLite commits by deleting its journal. On Windows, the file can linger while a virus scanner has it
-        # open, and the next connection would then roll the transaction back.
         if sys.platform == "win32" and connection.execute("pragma journal_mode").fetchall() == [("delete",)]:
-            connection.execute("pragma journal_mode = memory").fetchall()
+            connection.execute(f"pragma journal_mode = {MODE_WITHOUT_WAL}").fetchall()
     except BaseException:
         connection.close()
         raise

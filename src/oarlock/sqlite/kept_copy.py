@@ -22,7 +22,7 @@ import msgspec
 from oarlock.errors import DECODE_ERRORS
 from oarlock.host.durability import sync, sync_directory
 from oarlock.host.files import discard_tree, open_binary, remove
-from oarlock.sqlite.connection import code_of, connect
+from oarlock.sqlite.connection import MODE_WITHOUT_WAL, code_of, connect
 from oarlock.sqlite.file_check import Extent
 from oarlock.sqlite.working_copy import DATABASE, PREFIX, WorkingCopy
 
@@ -142,7 +142,9 @@ def _make_plain_once_unused(path: Path) -> None:
 def _make_plain(path: Path) -> None:
     """Move SQLite's WAL into the database. This fails if any other connection is still open."""
     with closing(connect(path)) as connection:
-        if connection.execute("pragma journal_mode = delete").fetchall() != [("delete",)]:
+        if connection.execute(f"pragma journal_mode = {MODE_WITHOUT_WAL}").fetchall() != [
+            (MODE_WITHOUT_WAL,)
+        ]:
             raise OSError("it is still in use")
 
 

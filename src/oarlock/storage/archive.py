@@ -203,11 +203,17 @@ class Archive:
 
     def _add(self, path: Path, last_index: Index) -> bool:
         new = self._describe(path, last_index)
+        wanted = self._wanted
         if new.is_snapshot and not self._is_useful(new):
             return False
         if not self._trim(0, new):
             return False
-        self._move_in(path, new)
+        try:
+            self._move_in(path, new)
+        except FileHeld:
+            if self._wanted is None:
+                self._wanted = wanted  # Otherwise, the next attempt would delete the snapshot.
+            raise
         return True
 
     def _move_in(self, path: Path, new: ArchivedFile) -> None:

@@ -26,7 +26,7 @@ from itertools import takewhile
 from pathlib import Path
 
 from oarlock.errors import CorruptSnapshot, DataDirError, DiskFull, StorageError, WireError, invariant
-from oarlock.host.files import FileHeld
+from oarlock.host.files import FileHeld, without_waiting
 from oarlock.raft.types import Index, Snapshot, StoredSnapshot
 from oarlock.storage.files import FULL, File, Files, RealFiles
 from oarlock.storage.snapshot_file import (
@@ -335,7 +335,8 @@ class DiskSnapshots:
                 for index in [index for index in self._stored if index not in wanted]:
                     found = self._stored.pop(index)
                     try:
-                        self._retire(index)
+                        with without_waiting():  # The log's writer needs the archive's lock, too.
+                            self._retire(index)
                     except FileHeld:
                         self._stored[index] = found  # The next call tries again.
             with self._receiving:

@@ -28,7 +28,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.host.durability import sync_directory
-from oarlock.host.files import open_descriptor, read_bytes, remove
+from oarlock.host.files import open_descriptor, read_bytes, remove, without_waiting
 from oarlock.library.versions.code_identity import Code
 from oarlock.machine import Command
 from oarlock.machine.fingerprints import SUM_BYTES
@@ -283,7 +283,8 @@ class ChecksumFiles:
                 if self._archive is None:
                     remove(path)
                 else:
-                    self._archive.retire(path, last)
+                    with without_waiting():  # The log's writer needs the archive's lock, too.
+                        self._archive.retire(path, last)
 
     def close(self) -> None:
         file, self._file = self._file, None
