@@ -360,7 +360,7 @@ def examine(files: Files, path: Path) -> RecoveredMember:
 def check_owner(path: Path) -> None:
     """Fail if the current OS user would create files that the data directory's owner cannot open."""
     if sys.platform == "win32":
-        return  # A new file there has the permissions of its directory, whoever creates it.
+        return  # Python reports no owner there, so only the manual warns of this.
     identity = path / "IDENTITY"
     try:
         uid = identity.stat().st_uid
