@@ -21,6 +21,8 @@ from oarlock.host import files, windows_files
 from oarlock.host.files import FileHeld
 from oarlock.library.consistency.checksum_files import ChecksumFiles, read_checksums
 from oarlock.machine.fingerprints import SUM_BYTES
+from oarlock.node.node import Node
+from oarlock.node.suspect_data import stored_peers
 from oarlock.raft.types import Configuration, Entry, Snapshot
 from oarlock.server.processes import PortReservation
 from oarlock.sqlite.capture import DatabaseCapture
@@ -266,6 +268,21 @@ def test_a_held_identity_can_be_read_on_the_event_loop(tmp_path: Path) -> None:
     DataDir.open(tmp_path, cluster_id=1, member_id=2).close(clean=True)
     with held(tmp_path / "IDENTITY"), files.without_waiting():
         assert DataDir.identity(tmp_path).ids == (1, 2)
+
+
+async def test_a_file_that_cannot_even_be_read_does_not_count_as_missing(tmp_path: Path, monkeypatch) -> None:
+    nodes, start = [], Node.start
+    monkeypatch.setattr(Node, "start", lambda node: nodes.append(node) or start(node))
+    await add(tmp_path)
+    [node] = nodes
+    assert node._stored_history(tmp_path) is not None
+    (tmp_path / "PEERS").touch()
+    with held(tmp_path / "IDENTITY", 0), held(tmp_path / "PEERS", 0):
+        assert DataDir.in_use_before(tmp_path)
+        with pytest.raises(StorageError, match="virus scanner"):
+            node._stored_history(tmp_path)
+        with pytest.raises(FileHeld):
+            stored_peers(tmp_path, RealFiles())
 
 
 def test_a_held_directory_is_discarded_in_the_background(file: Path) -> None:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageError, UsageError, invariant
 from oarlock.host.advice import wording
-from oarlock.host.files import once_released
+from oarlock.host.files import is_held, once_released
 from oarlock.node import discovery, force_new_cluster, quarantine, rules
 from oarlock.node.background_files import to_completion
 from oarlock.node.backup_lobby import BackupLobby
@@ -450,10 +450,13 @@ class Node:
         return record if record and record.unconfirmed else None
 
     def _stored_history(self, path: Path) -> History | None:
-        with suppress(StorageError):
+        try:
             if (identity := DataDir.identity(path, self._files)) is not None:
                 self.identity = MemberIds(*identity.ids)
                 return read_history(self._files, path, self.identity.member_id, self.identity.cluster_id)
+        except StorageError as error:
+            if is_held(error):  # Such a file is not lost, and without it, this member would join any cluster.
+                raise
         return None
 
     def _obstacle(self, path: Path, suspicion: SuspectData, action: Action) -> str:

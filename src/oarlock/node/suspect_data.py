@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from oarlock.errors import DataDirError, DataLost
+from oarlock.host.files import FileHeld
 from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.rules import LossCause
 from oarlock.storage.datadir import (
@@ -105,9 +106,11 @@ def stored_suspicion(directory: Path, files: Files | None = None) -> SuspectData
 
 
 def stored_peers(directory: Path, files: Files) -> PeersFileContent | None:
-    """Return the content of the file PEERS; None if it is missing or unreadable."""
+    """Return the content of the file PEERS; None if it is missing or unreadable. Raises `FileHeld`."""
     try:
         return read_file(files, directory / PEERS, PeersFileContent)
+    except FileHeld:
+        raise
     except (DataLost, OSError):
         return None
 

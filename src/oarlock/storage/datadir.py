@@ -240,6 +240,8 @@ class DataDir:
         files = RealFiles() if files is None else files
         try:
             return "IDENTITY" in files.list_dir(path) and not _first_start_interrupted(path, files)
+        except FileHeld:  # The file exists, and opening the directory will wait for it.
+            return True
         except OSError:
             return False
 
