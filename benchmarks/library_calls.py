@@ -3,7 +3,7 @@
 Concurrent callers in the leader's process increment a counter in a loop, or place orders, which every member
 decodes and stores. Oarlock and hashicorp/raft fsync each command on a majority before they respond, whereas
 PySyncObj keeps its log in memory. Each peer runs with its default settings and with tuned ones, and the
-faster of the two counts. The first run builds library_member.go from Debian's packages.
+fastest result counts. The first run builds library_member.go from Debian's packages.
 
     .venv/bin/python benchmarks/library_calls.py
     .venv/bin/python benchmarks/library_calls.py --pysyncobj --callers 1 100 1000
@@ -42,8 +42,13 @@ MEMBER = (sys.executable, str(Path(__file__).with_name("library_member.py")))
 WARM_UP_SECONDS = 0.3
 PREVIOUS = "previous"
 HASHICORP, BATCHING = "hashicorp/raft", "hashicorp/raft, large batches"
-PYSYNCOBJ, TUNED = "PySyncObj", "PySyncObj, tuned"
-PEERS = {HASHICORP: (HASHICORP, BATCHING), PYSYNCOBJ: (PYSYNCOBJ, TUNED)}
+PYSYNCOBJ = {
+    "PySyncObj": "pysyncobj",
+    "PySyncObj, no batches": "pysyncobj-unbatched",
+    "PySyncObj, every 1 ms": "pysyncobj-1ms",
+    "PySyncObj, every 0.1 ms": "pysyncobj-0.1ms",
+}
+PEERS = {HASHICORP: (HASHICORP, BATCHING), "PySyncObj": tuple(PYSYNCOBJ)}
 """The programs of each peer, which differ in their settings."""
 
 
@@ -134,7 +139,7 @@ async def compare(
 
 
 def show(results: Rounds, names: list[str], ours: list[str], loads: list[int]) -> None:
-    """Print the tables, with the ratios to the previous release and to the faster program of each peer."""
+    """Print the tables, with the ratios to the previous release and to the fastest program of each peer."""
     measured = [peer for peer in PEERS if peer in names]
     for heading, field, unit in (
         ("callers: rate", "rate", "/s"),
@@ -147,13 +152,13 @@ def show(results: Rounds, names: list[str], ours: list[str], loads: list[int]) -
             if PREVIOUS in names:
                 row.append(ratio_of_rounds(values["Oarlock"], values[PREVIOUS]))
             for peer in measured:
-                _, faster = max(
+                _, fastest = max(
                     (median(each.rate for each in results[name, callers]), name) for name in PEERS[peer]
                 )
-                row += [ratio_of_rounds(values[name], values[faster]) for name in ours]
+                row += [ratio_of_rounds(values[name], values[fastest]) for name in ours]
             rows.append(row)
         ratios = [f"Oarlock / {PREVIOUS}"] if PREVIOUS in names else []
-        ratios += [f"{name} / faster {peer}" for peer in measured for name in ours]
+        ratios += [f"{name} / fastest {peer}" for peer in measured for name in ours]
         print_table([heading, *names, *ratios], rows)
 
 
@@ -206,7 +211,7 @@ def main() -> None:
         member = str(options.hashicorp or peers.hashicorp_raft())
         programs |= {HASHICORP: (member, "default"), BATCHING: (member, "batching")}
     if options.pysyncobj:
-        programs |= {PYSYNCOBJ: (*MEMBER, "pysyncobj"), TUNED: (*MEMBER, "pysyncobj-tuned")}
+        programs |= {name: (*MEMBER, variant) for name, variant in PYSYNCOBJ.items()}
     programs = {name: (*command, options.load) for name, command in programs.items()}
     results = asyncio.run(
         compare(programs, options.callers, options.seconds, options.rounds, options.snapshots)

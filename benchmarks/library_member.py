@@ -1,6 +1,6 @@
 """A replicated counter or shop on Oarlock or PySyncObj: one of the three processes of library_calls.py.
 
-    library_member.py asyncio|uvloop|pysyncobj|pysyncobj-tuned LOAD DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...
+    library_member.py asyncio|uvloop|pysyncobj[-SETTINGS] LOAD DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...
 
 Once a leader is elected, each member prints ``leader: true`` or ``leader: false``. For each input line
 ``CALLERS SECONDS``, the leader then runs a load, and prints the number of completed calls, the growth of the
@@ -31,9 +31,11 @@ ORDERS = 10_000
 """The callers place this many different orders in turn, so that the state has the same size at any rate."""
 PYSYNCOBJ_SETTINGS = {
     "pysyncobj": {},
-    "pysyncobj-tuned": {"appendEntriesUseBatch": False, "autoTickPeriod": 0.001},
+    "pysyncobj-unbatched": {"appendEntriesUseBatch": False, "autoTickPeriod": 0.0001},
+    "pysyncobj-1ms": {"appendEntriesPeriod": 0.001, "autoTickPeriod": 0.001},
+    "pysyncobj-0.1ms": {"appendEntriesPeriod": 0.0001, "autoTickPeriod": 0.0001},
 }
-"""By default, PySyncObj sends a batch ten times a second. Tuned, it sends each command at once."""
+"""By default, PySyncObj sends a batch ten times a second. The best period depends on the callers' number."""
 
 
 class Counter(oarlock.StateMachine):
