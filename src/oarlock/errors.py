@@ -364,7 +364,7 @@ class OutcomeUnknown(RequestError):
     _code = "outcome_unknown"
     outcome_unknown = True
     _losses = 1
-    """As for `Busy`. It is 0 if the member has said that it stops, so that the command has not ended it."""
+    """As for `Busy`. It is 0 if the member has announced its stop, because the command has not crashed it."""
 
 
 class CommandFailed(RequestError):

@@ -54,7 +54,8 @@ class Condition(NamedTuple):
     add_steps: Callable[[Transaction], None]
     is_optional: bool
     thread: threading.Thread
-    """The thread of the block. One that starts inside it may inherit the context, and outlast the block."""
+    """The thread to which the condition applies. A thread that starts inside the `with` block may inherit
+    the context, and outlast the block."""
 
 
 _condition: ContextVar[Condition | None] = ContextVar("oarlock.celery.condition", default=None)

@@ -39,7 +39,7 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 def _connect(place: tuple[str, int], timeout: float, source: object = None) -> socket.socket:
     """Do the same as `socket.create_connection`, without waiting for an address that drops packets."""
     addresses = socket.getaddrinfo(*place, 0, socket.SOCK_STREAM)
-    if len(addresses) == 1 and sys.platform != "win32":  # There, a refusal would look like a timeout.
+    if len(addresses) == 1 and sys.platform != "win32":  # On Windows, refusals look like timeouts.
         return socket.create_connection(place, timeout)
     with ThreadPoolExecutor(1) as thread:  # The calling thread may have an event loop already.
         raw = thread.submit(asyncio.run, connect_to_first(addresses, timeout)).result()

@@ -58,10 +58,10 @@ class Application:
             self.engine = connect_engines(cast("dict[str | None, Any]", self._db.engines), machine)
 
     def run(self, method: Callable[[], T]) -> T:
-        """Run a method in a new context, or in that of the method which has called it."""
+        """Run a method in a new application context, or in its caller's if another method has called it."""
         if (call := running_call()) is None:  # This is a direct call of a query.
             return run_call(partial(self.run, method))
-        # Any other context of this application is not ours: a query inherits that of its caller.
+        # Only reuse a context that this call has pushed. A query can also inherit one from its caller.
         if self._entered.call is call and has_app_context() and current_app == self.app:
             return method()
         self._entered.call = call
@@ -79,14 +79,15 @@ class Application:
                 return method()
             finally:
                 if (session := sessions.get(scope)) is not None:
-                    # Teardown functions may commit, but closing would undo flushed changes in silence.
+                    # Teardown functions may commit the session, but must not close it, which would silently
+                    # undo flushed changes. So `close` does nothing until they have run.
                     end_with_call(session)
                     session.close = lambda: None
                     after_teardown.callback(delattr, session, "close")
 
 
 def _outside_request(function: Callable[[], T]) -> T:
-    """Hide the request of a caller in this process, which a member in another one would not see either."""
+    """Call a function without the caller's request, which a member in another process would not see."""
     if not has_request_context():
         return function()
     context = Context()
@@ -128,7 +129,7 @@ def _call_factory(machine: SqliteMachine) -> Flask:
     except UsageError:
         raise
     except (Exception, SystemExit) as error:
-        # The workers of a shared member only get the text.
+        # Log the traceback here, because the workers of a shared member only get the error's text.
         _log.warning("%s.create_app has failed", label, exc_info=error)
         raise UsageError(f"{label}.create_app has failed: {type(error).__name__}: {error}") from error
     finally:

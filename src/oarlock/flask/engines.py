@@ -31,7 +31,7 @@ def connect_engines(engines: dict[str | None, Engine], machine: SqliteMachine) -
     """Connect the default engine, and return it. It also replaces the binds that have the same URL."""
     label, default = type(machine).__name__, engines.get(None)
     if default is None or default.driver != DRIVER:
-        # A query can have a password, too.
+        # The URL's query string can contain a password, too.
         found = "none" if default is None else default.url.set(query={}).render_as_string(hide_password=True)
         raise UsageError(
             f"the default database of {label}.create_app is {found}, which would not be replicated: set "
@@ -60,7 +60,7 @@ def _connect(engine: Engine, machine: SqliteMachine) -> None:
         raise _ignored(store, "the engine's option `module`")
     dialect.serve(machine)
     dialect.open_connection = partial(_open_connection, store)
-    # SQLAlchemy has no public way to another pool with the same listeners. This is what `recreate` does.
+    # SQLAlchemy has no public way to build another pool with the same listeners, so imitate `recreate`.
     create: Any = pool._invoke_creator
     with closing(create(None)) as trial:
         if type(trial) is not Connection:

@@ -1,4 +1,4 @@
-"""`FlaskMachine`, the base class."""
+"""`FlaskMachine`: the base class for state machines that use Flask-SQLAlchemy."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ class FlaskMachine(SqliteMachine):
 
     def __oarlock_start__(self, *, is_member: bool) -> None:
         check_outside_factory()
-        # A wrong setting should fail the start, and no query should hold up the member for the factory.
+        # Call the factory now, so that a wrong setting fails the start, and no query has to wait for it.
         if is_member:
             application_of(self)
 

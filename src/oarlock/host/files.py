@@ -42,7 +42,7 @@ _may_wait = ContextVar("may_wait", default=True)
 
 
 class FileHeld(OSError):
-    """Windows has refused a call, because the file is open elsewhere. The call can be repeated."""
+    """Windows has refused a call because the file is open elsewhere. The call can be repeated."""
 
 
 def is_held(error: BaseException | None) -> bool:

@@ -64,7 +64,7 @@ def _believe_refusals(raw: socket.socket) -> None:
 
 
 def with_errno(error: OSError) -> OSError:
-    """Return the error of an attempt to connect, with the errno that it has on other systems."""
+    """Return a connection error with the errno that it would have on systems other than Windows."""
     number = _CONNECT_ERRORS.get(getattr(error, "winerror", 0))
     return error if number is None else OSError(number, describe_errno(number))
 

@@ -1,4 +1,4 @@
-"""The calls of Windows that make its files behave like those of Unix. Other systems cannot import this.
+"""Makes files on Windows behave as they do on Unix. This module cannot be imported on other systems.
 
 Python's own functions do not suffice: nobody can rename or delete a file that they have opened, and they can
 neither read at an offset nor open a directory. `docs/internals/storage.md` explains the rules.
@@ -24,7 +24,7 @@ if sys.platform != "win32":  # This also makes a type checker skip the rest on o
 import msvcrt
 
 DELETED = ".oarlock-deleted"
-"""How the name of a deleted file ends, for as long as any program has it open."""
+"""The suffix that a deleted file has for as long as any program keeps it open."""
 
 _GENERIC_READ, _GENERIC_WRITE, _DELETE, _FILE_ADD_SUBDIRECTORY = 0x8000_0000, 0x4000_0000, 0x1_0000, 4
 _ACCESS = {os.O_RDONLY: _GENERIC_READ, os.O_WRONLY: _GENERIC_WRITE, os.O_RDWR: _GENERIC_READ | _GENERIC_WRITE}
@@ -49,7 +49,7 @@ POSSIBLY_HELD = HELD | {_ACCESS_DENIED, _DIR_NOT_EMPTY}
 """The same for a rename or a deletion, where an open file looks like a lack of permission."""
 
 _LOCKED_BYTE = 1 << 30
-"""Nobody else can read a locked byte, so it lies far beyond the content of the file."""
+"""The byte that `try_lock` locks. Nobody else can read it, so it lies far beyond the content."""
 _PIECE_BYTES_MAX = 16 << 20
 """The size of one read or write is a 32-bit number, and a very large one can exhaust the kernel's memory."""
 
@@ -196,7 +196,7 @@ def replace(source: Path, target: Path) -> None:
         return
     error = _last_error(source, target)
     if error.winerror in POSSIBLY_HELD and flags & _REPLACE_EXISTING:
-        # Since Windows 10, NTFS can replace a file that is open, if its user allows deletion.
+        # Since Windows 10, NTFS can replace a file that is open, if whoever has opened it allows deletion.
         with suppress(OSError), _opened(source, _DELETE, _OPEN_REPARSE_POINT | _FLAG_WRITE_THROUGH) as handle:
             if _rename(handle, target, _FILE_RENAME_INFO_EX, _REPLACE_EXISTING | _POSIX_SEMANTICS):
                 return

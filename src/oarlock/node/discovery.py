@@ -1,9 +1,10 @@
 """Decides what a member without data does about the processes that it finds at the addresses in `join`.
 
 Such an *empty member* has a random ID, which ends with its process. In each round, it asks every address, and
-publishes a digest of the list of empty members that it has found. If a member has data, it joins. Otherwise,
-once all publish the same list, the first of them bootstraps the cluster. It makes the first few the voters,
-and they get their seats by joining, like all others. If too many of them crash before that, all begin again.
+publishes a digest of the list of empty members that it has found. If it finds a member with data, it joins
+that cluster. Otherwise, once all publish the same list, the first member in the list bootstraps the cluster,
+with the first few as voters. Those get their seats by joining, like all others. If too many of them crash
+before that, all begin again.
 
 Two empty members that see each other cannot both bootstrap a cluster: each needs the other to publish a list
 in which it comes first, and neither publishes another list between collecting those replies and acting on

@@ -185,8 +185,8 @@ class Node:
             self._enter(State.STARTING, self._waiting)
             return await self._open_eventually(None)
 
-        # A start uses its files on the event loop, where it cannot wait for them. It can fail at any step, as
-        # it can crash at any step.
+        # A start uses its files on the event loop, where it cannot wait for one that another program holds.
+        # So it begins again instead. That is safe at any step, because a start also survives a crash there.
         return await once_released(attempt, lambda: self._application.can_reopen)
 
     async def recover(self, error: BaseException) -> Runtime | None:

@@ -55,7 +55,8 @@ _GAP_SECONDS = 1.0
 """A longer gap between a leader's messages counts as this long. The member may have been frozen or cut off,
 and so had no chance to ask the others."""
 YOUNG_SECONDS = 5.0
-"""Within this time after a bootstrap, each running member of an earlier cluster has dialed its address."""
+"""How long a member counts as young after a bootstrap. That is long enough for every running member of an
+earlier cluster to dial its address."""
 _NUMBERS = ("no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
 _REASONS = {
     LossCause.EMPTY: "this member has lost its data, including its votes, or is new to a running cluster",
@@ -501,7 +502,7 @@ class Vetting(HandshakePolicy):
         return self._lost is not None or done()
 
     def _has_replies(self, is_new: bool) -> bool:
-        # A lost voter has no address until its replacement is promoted.
+        # Only peers with an address can reply. A lost voter has none until its replacement is promoted.
         asked = {peer for peer, status in self._transport.peer_status().items() if status.address}
         return (is_new and not self._missing) or asked <= self._replies.keys()
 

@@ -37,10 +37,10 @@ class Abilities:
     """The optional parts of one state machine.
 
     Attributes:
-        standby: decides when the member stands by. Only a program's own class has one. Its commands can take
-            any time, and have to keep their order.
+        standby: decides when the member stands by. Only a program's own class has one. The commands of such
+            a class can take arbitrarily long, and have to keep their order.
         database: None unless the leader runs the commands.
-        can_restore: whether a snapshot can be loaded, which other code may have written.
+        can_restore: whether this code can load a snapshot that other code may have written.
         same_code: takes the log at the start, and returns the indexes that followers may get although a
             snapshot covers them: see `oarlock.runtime.snapshot_writer`.
         unload: takes the state out of the state machine: see `oarlock.runtime.snapshot_fetcher`.

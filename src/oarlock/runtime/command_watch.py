@@ -22,10 +22,10 @@ WARNING_SECONDS = 1.0
 UNHEALTHY_SECONDS = 30.0
 """A member is unhealthy while one command has run for this long."""
 INTERRUPT_SECONDS = 1.0
-"""How long a command has to end before it gets an exception, and then before each further one. One is not
-enough, because CPython discards an exception that arrives in a finalizer."""
+"""How long an interrupted command may go on before it gets an exception, and the time between further
+exceptions. One is not enough, because CPython discards an exception that arrives in a finalizer."""
 GIVE_UP_SECONDS = 5.0
-"""How long a command has to end at all."""
+"""How long an interrupted command may go on before its member gives up, and stops."""
 
 
 class CommandWatch:
@@ -61,13 +61,13 @@ class CommandWatch:
     def interrupt_if_abandoned(self) -> None:
         """Interrupt a batch whose outcome is discarded anyway, as on a deposed leader.
 
-        If that fails, the member still waits for the limit before it stops.
+        If the batch goes on regardless, the member does not stop before `command_timeout` has passed.
         """
         if self._executor.should_stop:
             self._interrupt(may_raise=self._executor.is_in_command and self.seconds >= GIVE_UP_SECONDS)
 
     def overdue_command(self, delays_others: Callable[[], bool]) -> RunningCommand | None:
-        """Return the running command if it has kept others waiting for the limit. An upgrade has none."""
+        """Return the running command if it has kept others waiting for too long. Upgrades have no limit."""
         if (command := self._executor.current) is None:
             return None
         if command is not self._delaying:
@@ -87,7 +87,7 @@ class CommandWatch:
         self._executor.should_stop, self._ending_since = True, self._clock()
 
     def insist(self) -> bool:
-        """Go on ending the batch. Return False if that has failed."""
+        """Interrupt the batch after `end`. Return False once it has had `GIVE_UP_SECONDS` to stop."""
         seconds = self._clock() - self._ending_since
         self._interrupt(may_raise=seconds >= INTERRUPT_SECONDS)
         return seconds < GIVE_UP_SECONDS

@@ -403,7 +403,7 @@ class Proposals:
             bundle = self._waiting[tag]
             sent_in, bundle.sent_in = bundle.sent_in, _QUEUED
             if self._ended_with_transfer(sent_in):
-                # No command has ended that leader, and a pause would let later commands overtake these.
+                # No command has crashed that leader, and a pause would let later commands overtake these.
                 self.queued.appendleft(tag)
                 continue
             bundle.losses += 1

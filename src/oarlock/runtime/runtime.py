@@ -74,8 +74,8 @@ class Runtime:
         policy: when to write snapshots.
         group: identifies this group's messages if several groups share the transport.
         host: this process's clock, threads and randomness.
-        founding: the vetting, which decides when this member may participate. If `founding` is None,
-            the member participates immediately.
+        founding: the vetting check, which decides when this member may participate. Without one, the member
+            participates immediately.
         refuse_when_full: whether commands fail with `NoRoom` while the disk is full. Otherwise, they wait.
         backlog_seconds: how long a command may outlast its timeout while a slow link is making progress. This
             is for timeouts that the caller cannot choose.

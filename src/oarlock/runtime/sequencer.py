@@ -41,12 +41,14 @@ _BATCH_CALLS_MAX = 512
 _CALL_BYTES = 200
 """Approximate memory overhead of a held call."""
 _FRAGMENTS_BYTES_MAX = 2 << 20
-"""How much of a large transaction may be uncommitted. Renewals have to wait for that much."""
+"""How many bytes of a large transaction may be in the log but not yet committed. The limit is low, because
+the renewal of a session or a lease has to wait behind them."""
 _TURN_SECONDS = 0.01
 """A slow command and the event loop take turns of this length, because `sqlite3` gives up the GIL for every
 row, and would crawl beside a busy loop."""
 _KEEPALIVE_SECONDS = 10.0
-"""How often a slow batch renews the sessions that wait. That of a client or a worker lasts a minute."""
+"""How often the sessions of held calls are renewed during a slow batch. The session of a client or a worker
+expires after a minute."""
 _NO_TAG = bytes(TAG_BYTES)
 
 

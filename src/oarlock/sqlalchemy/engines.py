@@ -100,10 +100,10 @@ class Dialect(SQLiteDialect_pysqlite):
 
     @classmethod
     def get_pool_class(cls, url: Any) -> Any:
-        return QueuePool  # It accepts all options that a program may have for the pool of a file.
+        return QueuePool  # It accepts all the pool options that a program may have set for a SQLite file.
 
     def serve(self, machine: SqliteMachine) -> None:
-        """Check the models against a state machine's tables, and report to its member."""
+        """Prepare to check the models against a state machine's tables, and to warn its member."""
         store, self.warnings = behind(machine.db)
         self.model_check = ModelCheck(store, declared_by(type(machine)).version, self.warnings)
 

@@ -68,8 +68,11 @@ _LIMITS = {
 _CACHE_KIB = 16 << 10
 """The page cache of a connection, and the memory in which it sorts."""
 MODE_WITHOUT_WAL = "memory" if sys.platform == "win32" else "delete"
-"""SQLite commits by deleting its journal. On Windows, the file can linger while a virus scanner has it open,
-and the next connection would then roll the transaction back. Leaving WAL mode is a transaction, too."""
+"""The journal mode for a database that leaves WAL mode, which is itself a transaction.
+
+In the mode "delete", SQLite commits by deleting its journal. On Windows, that file can linger while a virus
+scanner has it open, and the next connection would then roll the transaction back.
+"""
 
 
 def connect(path: Path) -> sqlite3.Connection:

@@ -1,7 +1,8 @@
 """`Interrupter`: lets another thread end the application's code, and nothing that runs before or after it.
 
-Neither of its means can be aimed. SQLite's interrupt hits whichever statements run, and an asynchronous
-exception arrives wherever its thread happens to be. So both are only sent while the application's code runs.
+It uses two mechanisms, and neither can be aimed. SQLite's interrupt hits whichever statements are running,
+and an asynchronous exception arrives wherever its thread happens to be. So both are only sent while the
+application's code runs.
 """
 
 from __future__ import annotations
@@ -20,12 +21,12 @@ class Interrupted(BaseException):
 
 
 class Interrupter:
-    """Follows one function at a time."""
+    """Runs one function at a time, in such a way that another thread can interrupt it."""
 
     def __init__(self) -> None:
         self._get_ident = unpatched("_thread", "get_ident")
         self._permit = unpatched("_thread", "allocate_lock")()
-        """Is only available while a function runs, which cannot end while `interrupt` holds it."""
+        """A lock that is only free while a function runs. `run` cannot return while `interrupt` holds it."""
         self._permit.acquire()
         self._thread = 0
         self._should_stop: Callable[[], bool] = lambda: False
@@ -45,7 +46,7 @@ class Interrupter:
             return function()
         finally:
             # CPython raises an asynchronous exception when a function begins, when a call returns, and in a
-            # loop. So this has to be the first call, and `with` will not do, which could keep a lock.
+            # loop. So this has to be the first call. A `with` statement could leave a lock held.
             self._permit.acquire()
             _receive_exception()
 

@@ -36,9 +36,12 @@ _BACKDATED_NANOSECONDS = 2 * 10**9
 _RETRIES, _RETRY_SECONDS = 100, 0.02
 """A stop has cancelled all captures and slow queries, but their threads need a moment to notice that."""
 _COLLECTIONS = 4 if "free-threading" in sys.version else 0
-"""Free-threaded Python leaves a dead object to the thread that has created it, which may sleep for ever. A
+"""How many garbage collections it can take until a closed connection releases its lock.
+
+Free-threaded Python leaves a dead object to the thread that has created it, which may sleep for ever. A
 closed connection then keeps its lock, because its cached statements still exist. A garbage collection frees
-such objects, but only one level of them: the cache, its entries, or their statements."""
+such objects, but only one level of them: the cache, its entries, or their statements.
+"""
 
 
 class _FileState(msgspec.Struct, frozen=True):

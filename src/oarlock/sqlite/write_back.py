@@ -30,7 +30,7 @@ class WriteBack:
     def __init__(self) -> None:
         self._files: list[FileIO] = []
         self._paths: list[Path] = []
-        """The files on Windows."""
+        """Used instead of `_files` on Windows, where no file stays open."""
         self._users: list[None] = []
         """An item for each block. A counter would need a lock, which the garbage collector cannot take."""
         self._syncing = threading.Lock()

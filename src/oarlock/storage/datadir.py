@@ -514,7 +514,7 @@ def _read(files: Files, path: Path) -> bytes | None:
         file = files.open(path)
     except FileNotFoundError:
         return None
-    except FileHeld:  # A program that reads the file may only keep writers out.
+    except FileHeld:  # The other program may still allow reading.
         return read_range(path, 0, _FILE_BYTES_MAX)
     try:
         return file.read(0, _FILE_BYTES_MAX)

@@ -335,7 +335,7 @@ class DiskSnapshots:
                 for index in [index for index in self._stored if index not in wanted]:
                     found = self._stored.pop(index)
                     try:
-                        with without_waiting():  # The log's writer needs the archive's lock, too.
+                        with without_waiting():  # A wait under the archive's lock would stall the log.
                             self._retire(index)
                     except FileHeld:
                         self._stored[index] = found  # The next call tries again.

@@ -131,7 +131,7 @@ class LogWriter:
         # No sync is needed: if the file reappears after a power cut, recovery deletes it.
         path = self._directory / segment_name(oldest)
         try:
-            with without_waiting():  # Appends would wait, too.
+            with without_waiting():  # Waiting for a held file here would hold up appends.
                 if self._space is None or self._space.archive is None:
                     self._files.remove(path)
                 else:

@@ -148,7 +148,8 @@ class Replica(ClusterHandle[M]):
 
     def start(self) -> None:
         """Recover the stored state and participate in the cluster. `with` calls `start` and `close`."""
-        # This may import modules. Another thread would wait for ever for one that the caller is importing.
+        # This may import modules, so it runs in the caller's thread. Another thread would wait for ever for
+        # a module that the caller is still importing.
         announce_start(self.machine, is_member=not self._shared)
         try:
             wait(partial(self._start, messenger()), INSTEAD)

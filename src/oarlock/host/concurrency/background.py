@@ -73,7 +73,8 @@ class _SelectorLoop(_Loop, asyncio.SelectorEventLoop):
 
 
 def _new_loop() -> _Loop:
-    # On Windows, a selector fails with more than 512 sockets. But a proactor never yields to gevent.
+    # On Windows, a selector loop fails with more than 512 sockets. It is only used there under gevent, to
+    # which a proactor loop would never yield.
     if sys.platform == "win32" and not has_greenlets():
 
         class ProactorLoop(_Loop, asyncio.ProactorEventLoop):

@@ -25,7 +25,7 @@ R = TypeVar("R")
 Messenger = Callable[[Callable[[], object]], object]
 """A thread-safe function that schedules a non-blocking callback to wake the receiving thread."""
 _WAIT_SECONDS_MAX = 0.2 if sys.platform == "win32" else 3600.0
-"""On Windows, Ctrl-C does not interrupt the wait for a lock."""
+"""The longest single wait for a lock. It is short on Windows, where Ctrl-C cannot interrupt such a wait."""
 _FRAMES_MAX = 12
 
 is_blocking: ContextVar[bool] = ContextVar("oarlock.is_blocking", default=False)

@@ -28,7 +28,8 @@ class Listed(NamedTuple):
     since: int
     """The number of its history's first backup, which may have been pruned."""
     family: int
-    """The lower half of the bootstrapped cluster's history ID, which restores and recoveries pass on."""
+    """The lower half of the history ID that the cluster got at its bootstrap. Restores and recoveries
+    pass it on."""
 
     @property
     def name(self) -> str:
@@ -70,7 +71,7 @@ class Catalog:
         return [each for each in reversed(self._histories.get(backup.history, ())) if each < backup]
 
     def next_of(self, history: int, bootstrapped: int, log_index: int, date: str) -> Listed:
-        """Name a new backup, given the history IDs of its cluster and of the one that was bootstrapped."""
+        """Name a new backup, given its cluster's present history ID and the one from its bootstrap."""
         number, last = max((each.number for each in self._lasts), default=0) + 1, self.newest_of(history)
         return Listed(
             number, log_index, date, history, last.since if last else number, bootstrapped & 0xFFFFFFFF

@@ -151,7 +151,7 @@ class BackupSchedule:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._work())
-                while True:  # This goes on while the store hangs.
+                while True:  # Unlike `_work`, this loop keeps running even if the store hangs.
                     self._note_if_due()
                     self._log_change()
                     if self._is_writing and not self._store.is_silent:

@@ -52,7 +52,7 @@ class StoreThread:
         return bool(self._closed_because)
 
     def run(self, action: str, step: Callable[[Place], T], extra_seconds: float = 0.0) -> T:
-        """Run a step in this thread, and wait for it. Raises `StoreFailure` or its own error."""
+        """Run a step in this thread, and wait for it. Raises `StoreFailure` or the step's own error."""
         self._check_open()
         if self not in _running:
             self._start_thread(action)

@@ -31,7 +31,7 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
     """Describe the build of a state machine that is still in its initial state."""
     if not name:
         return BuildIdentity(Build(""), {})
-    # No command names a method such as `FlaskMachine.create_app`, on which they all depend.
+    # All commands depend on a method such as `FlaskMachine.create_app`, although none of them names it.
     used = survey.names.union(getattr(type(adapter.backend.machine), "__oarlock_prepares__", ()))
     # Unlike `Code.sources`, this must not change with the release of Oarlock or of Python.
     modules = [*filter(is_program, source_modules(adapter, used, lambda module: _providers(module, used)))]

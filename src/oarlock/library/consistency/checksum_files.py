@@ -283,7 +283,7 @@ class ChecksumFiles:
                 if self._archive is None:
                     remove(path)
                 else:
-                    with without_waiting():  # The log's writer needs the archive's lock, too.
+                    with without_waiting():  # A wait under the archive's lock would stall the log.
                         self._archive.retire(path, last)
 
     def close(self) -> None:

@@ -118,7 +118,7 @@ class Repair:
                 await asyncio.sleep(_POLL_SECONDS)
 
     async def adopt_state_of(self, source: NodeId) -> bool:
-        """Take the state of a member that has run the new code longer. Return False if the own one stays."""
+        """Adopt the state of a member that has run the new code longer. Return whether that has succeeded."""
         runtime, clock = self._runtime, asyncio.get_running_loop().time
         name, loaded_at = member_name(runtime.raft, source), self._machine.replaced_at
         trial_seconds = 0.0 if self._trial is None else clock() - self._trial.began

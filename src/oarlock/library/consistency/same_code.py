@@ -1,6 +1,6 @@
-"""`SameCode`: tells which entries would have the effect today that they had before a member's start.
+"""`SameCode`: tells which log entries have the same effect with a member's present code as they had before.
 
-A follower gets a snapshot instead of the others: see `oarlock.runtime.snapshot_writer`.
+A follower that needs any other entry gets a snapshot: see `oarlock.runtime.snapshot_writer`.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class SameCode:
 
 
 def _latest(recorded: RecordedChecksums, is_same: Callable[[Code], bool]) -> range:
-    """Return the indexes at the end of the records whose code has passed a comparison."""
+    """Return the latest recorded indexes, as far back as `is_same` accepts the code that applied them."""
     if not recorded.results:
         return range(0)
     # A gap in the results is a snapshot from a peer, before which this member may have been wrong.

@@ -158,7 +158,7 @@ class Deployment:
     def _update(self) -> None:
         self._news.clear()
         self._roster.update()
-        if self._tracker.unreadable:  # The snapshot that it cannot read has the tenure, too.
+        if self._tracker.unreadable:  # The tenure is in the unreadable snapshot, so take it from the peers.
             self._tracker.learn(rules.latest_tenure(self._roster.reports))
         self._readiness.update()
         self._router.update()

@@ -64,7 +64,7 @@ class Rehearsal:
         return task.result()
 
     async def _end(self, task: asyncio.Future[bool]) -> None:
-        """Wait until the upgrades have been undone. Only those of a database can be ended early."""
+        """Wait until the rehearsal has been undone. On a database, interrupt its upgrades to end it early."""
         if (executor := self._adapter.executor) is None:
             await asyncio.wait([task])
             return

@@ -197,7 +197,7 @@ class Safeguards:
         return True
 
     async def _omissions(self) -> int:
-        """Raise `StorageError` with what snapshots omit, for the command line."""
+        """Handle the admin request "omissions": raise `StorageError` if snapshots omit part of the state."""
         if self._machine.omissions:
             raise StorageError(f"the backup is incomplete: {'; '.join(self._machine.omissions)}")
         return 0

@@ -61,7 +61,7 @@ class CallRepeater:
     """Runs calls on a state machine, which has to be in the state just before their entries.
 
     Attributes:
-        unrepeatable: The commands that had another outcome, for which randomness or the clock may account.
+        unrepeatable: The commands that had another outcome, possibly because of randomness or the clock.
         partly_compared: The commands that had other statements, whose rows were not always compared.
     """
 

@@ -55,7 +55,8 @@ observers: list[Callable[[Lease], None]] = []
 def trusted_seconds(ttl: float) -> float:
     """Return for how long a holder considers a renewed lease valid.
 
-    A coarse clock costs two steps: the holder may read the time late, and the leader may have read it early.
+    Two steps of a coarse clock are subtracted, because both the holder's reading of the time and the leader's
+    may be behind by one step.
     """
     return TRUSTED * ttl - 2 * clock_step()
 

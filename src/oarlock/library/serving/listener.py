@@ -141,7 +141,8 @@ class RemoteService(Service):
         address = self._settings.serve
         factory: Callable[[], asyncio.Protocol] = self.protocol
         parts.push_async_callback(self._stop)
-        # A command may have caused a failure. Its client has to count a loss, so it must not get `Stopped`.
+        # If the member fails, a command may be the cause. Its client has to count that as a loss, so close
+        # the connections without answering `Stopped`.
         self.frontend.runtime.failed.add_done_callback(lambda _: self.close())
         if address.tls:
             context = server_context(self._settings.serve_tls)

@@ -8,9 +8,10 @@ is answered from the session's cached outcome.
 The first attempt may also be waiting behind slow commands, which looks no different from its loss. Then the
 retry takes its turn, and its caller gets the outcome of whichever attempt is applied first.
 
-A member sends a first attempt to the next leader if it is lost with its leader, which keeps the order. Any
-further loss goes back to the session, which pauses: see `oarlock.machine.lost_commands`. After a leadership
-transfer, the member sends every attempt again, including a retry.
+If a first attempt is lost with its leader, the member itself sends it to the next leader, so that commands
+stay in order. It reports any further loss to the session, which pauses before it retries: see
+`oarlock.machine.lost_commands`. After a leadership transfer, the member sends every attempt again, including
+a retry.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """`WaitingRoom`: holds the workers' connections while a shared member starts.
 
 A start can wait for ever, for example with a wrong key for the backups. So the member has to notice that its
-workers have left, or it would keep that key from the corrected program. But a start that began again with
-each attempt of a worker might never end, so it goes on while a worker that has left may still come back.
+workers have left, or the corrected program would join a member that still has the wrong key. But a start that
+began again with each attempt of a worker might never end, so it goes on while a worker may still come back.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class WaitingRoom:
         self._loop = asyncio.get_running_loop()
         self._workers: list[_Worker] = []
         self._departed: set[int] = set()
-        """The processes of the workers that have left, if they still run, and would start the same member."""
+        """The process IDs of the workers that have left, but still run and would start the same member."""
         self._needed_at = self._loop.time()
         self._expects_starter = True
 
@@ -57,9 +57,10 @@ class WaitingRoom:
             logger.removeHandler(warnings)
 
     async def wait_for_retry(self) -> bool:
-        """Keep a member that has started between two attempts of a worker. Return whether it is still needed.
+        """Wait for a worker that has left to try again. Return whether the member is still needed.
 
-        Otherwise, it would stop before the next attempt, and that one would have to load the state again.
+        If the start ends between two attempts of a worker, the member would otherwise stop, and the next
+        attempt would have to load the state again.
         """
         self._follow_workers()
         if not self._departed:
@@ -185,6 +186,6 @@ def _is_running(process: int | None) -> bool:
         os.kill(process, 0)
     except OSError as error:
         return isinstance(error, PermissionError)  # The master may be root's.
-    with suppress(OSError):  # Linux shows whether it has exited, and only waits to be reaped.
+    with suppress(OSError):  # Linux shows whether it is a zombie.
         return not Path(f"/proc/{process}/stat").read_bytes().rpartition(b") ")[2].startswith(b"Z")
     return True

@@ -189,7 +189,7 @@ class Rollout:
         return self._machine.version
 
     def _note_executors(self) -> None:
-        """Keep the leadership from the members that could not run commands, whatever their priorities."""
+        """Mark the members that cannot run commands as unfit to lead, whatever their priorities."""
         runtime, executors = self._runtime, self._executors()
         if (sequencer := runtime.sequencer) is not None:
             sequencer.peers_execute |= bool(executors)

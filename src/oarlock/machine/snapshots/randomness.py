@@ -36,7 +36,7 @@ def is_source_name(path: str) -> bool:
 
 
 def drawn_attributes(cls: type) -> set[str]:
-    """Return the names that depend on randomness or the clock, among them those of a class's attributes."""
+    """Return the attributes and other names in a class's constructors that use randomness or the clock."""
     constructors = [vars(base)[name] for base in cls.__mro__ for name in CONSTRUCTORS if name in vars(base)]
     factories = dict(default_factories(cls))
     functions = Reach(Program([cls]), [cls, *constructors, *factories.values()]).functions

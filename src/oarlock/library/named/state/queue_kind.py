@@ -161,7 +161,8 @@ class QueueKind(Structure):
             clock.valid_until = min(clock.valid_until, time + 1)
         busy = len(battery._deadlines) - battery._deadlines.count((time, math.inf))
         counts = battery.waiting(), busy, len(battery.__oarlock_dead__())
-        # On free-threaded Python, an unrounded 0.0 would be the very default that a `Summary` omits.
+        # Round 0.0 too. On free-threaded Python, the literal is the same object as the field's default in
+        # `Summary`, and so would be omitted from the encoding.
         age = round(0.0 if since is None else max(time - since, 0.0), 3)
         return StructureInfo(name, self.kind, len(battery), self.size, *counts, age, self.budget)
 

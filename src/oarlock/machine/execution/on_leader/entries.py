@@ -17,7 +17,7 @@ _encode = msgspec.msgpack.encode
 EXECUTED_PREFIX, FRAGMENT_PREFIX = (b"\x92" + _encode(name) for name in (EXECUTED, FRAGMENT))
 _TRUE = _encode(True)
 OVERDUE = "was undone, because it had kept other commands waiting"
-"""Only this part of its text marks the failure of a command that `command_timeout` has ended."""
+"""The words by which `is_overdue` recognizes a logged failure as that of `command_timeout`."""
 
 
 class Diverged(IncompatibleCode):
