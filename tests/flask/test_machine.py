@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import weakref
+from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from typing import Any
 import flask
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.orm import scoped_session
 
 import oarlock
 from oarlock import UsageError, sync
@@ -150,10 +152,11 @@ def test_a_teardown_function_can_commit_the_changes_of_a_command() -> None:
     assert_replays(leader)
 
 
+@pytest.mark.parametrize("scopefunc", [threading.get_ident, None])
 def test_a_call_leaves_the_session_of_its_caller_alone_if_the_scope_is_the_thread(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, scopefunc: Callable[[], int] | None
 ) -> None:
-    monkeypatch.setattr(db.session.registry, "scopefunc", threading.get_ident)
+    monkeypatch.setattr(db, "session", scoped_session(db.session.session_factory, scopefunc))
     (machine := Shop()).book("ann")
     with create_app(SQLALCHEMY_BINDS={"prices": "sqlite://"}).app_context():
         db.session.add(price := Price())

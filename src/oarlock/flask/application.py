@@ -68,10 +68,9 @@ class Application:
         return _outside_request(partial(self._run_in_new_context, method))
 
     def _run_in_new_context(self, method: Callable[[], T]) -> T:
-        registry: Any = self._db.session.registry
         with ExitStack() as after_teardown, self.app.app_context():
             # With a `scopefunc` of the program's own, this scope can already have the caller's session.
-            sessions, scope = registry.registry, registry.scopefunc()
+            sessions, scope = _session_slot(self._db)
             if scope in sessions:
                 after_teardown.callback(sessions.__setitem__, scope, sessions.pop(scope))
             after_teardown.callback(sessions.pop, scope, None)  # A teardown function may raise.
@@ -84,6 +83,14 @@ class Application:
                     end_with_call(session)
                     session.close = lambda: None
                     after_teardown.callback(delattr, session, "close")
+
+
+def _session_slot(db: SQLAlchemy) -> tuple[dict[Any, Any], Any]:
+    """Return the dictionary in which `db.session` keeps the session of the current scope, and its key."""
+    registry: Any = db.session.registry
+    if isinstance(registry.registry, threading.local):  # The session has no `scopefunc`.
+        return vars(registry.registry), "value"
+    return registry.registry, registry.scopefunc()
 
 
 def _outside_request(function: Callable[[], T]) -> T:
