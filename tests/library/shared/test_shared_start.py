@@ -1,10 +1,12 @@
 """A shared member that is still starting tells its workers why, and ends with the last of them."""
 
 import asyncio
+import json
 import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -13,7 +15,7 @@ from oarlock.library.shared import access, service, waiting_room
 from oarlock.storage import DataDir
 from tests.library.fleet import Counter, fleet_in
 from tests.polling import PATIENCE, eventually, until
-from tests.shared_member import has_ended
+from tests.shared_member import has_ended, member_in
 from tests.test_docs import ROOT
 
 pytestmark = pytest.mark.processes
@@ -174,6 +176,23 @@ async def test_a_member_that_has_started_between_two_attempts_waits_while_the_wo
     else:
         worker.kill()
         await eventually(lambda: has_ended(fleet.directory / "a"), SOON)
+
+
+async def test_sigterm_stops_a_member_cleanly_between_two_attempts(fleet, programs):
+    worker, directory = programs("late"), fleet.directory / "a"
+    await worker.wait_and_leave()
+    (fleet.directory / "late").mkdir()
+    await until(lambda: DataDir.in_use_before(directory))
+    member = member_in(directory)
+
+    def handles_sigterm() -> bool:
+        status = Path(f"/proc/{member}/status").read_text()
+        return bool(int(status.partition("SigCgt:")[2].split()[0], 16) >> (signal.SIGTERM - 1) & 1)
+
+    await until(handles_sigterm)
+    os.kill(member, signal.SIGTERM)
+    await eventually(lambda: has_ended(directory), SOON)
+    assert json.loads((directory / "LAST_USE").read_text())["closed"]
 
 
 @pytest.mark.parametrize("former", ["is reaped", "is a zombie", "ends later", "is the same process"])

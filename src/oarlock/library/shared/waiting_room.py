@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import signal
 import socket
 from collections.abc import Callable
 from contextlib import suppress
@@ -65,7 +66,11 @@ class WaitingRoom:
         self._follow_workers()
         if not self._departed:
             return True
-        while self._is_needed():
+        # The member is running by now, so a signal has to stop it cleanly.
+        signalled = asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM):
+            self._loop.add_signal_handler(number, signalled.set)
+        while self._is_needed() and not signalled.is_set():
             if any(each.greeting and each.needs_member for each in self._workers):
                 return True
             if any(each.is_stranger for each in self._workers):  # It starts the next process.
