@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 import subprocess
 import sys
@@ -14,7 +15,9 @@ import click
 import pytest
 
 from oarlock.cli import main
+from oarlock.cli.output import json_line
 from oarlock.cli.streams import OutputError, replace_streams
+from oarlock.ready.wording import json_text
 from tests.unused import unused_address
 
 MUCH = 3_000_000
@@ -84,6 +87,22 @@ def test_characters_that_the_encoding_lacks_become_question_marks(
     print("✓ é", os.fsdecode(b"\xff"))
     assert os.read(reading, 100) == written + b" \xff\n"
     os.close(reading)
+
+
+@pytest.mark.parametrize("render", [json_line, json_text])
+@pytest.mark.parametrize("encoding", ["utf-8", "cp1252", "cp932"])
+def test_json_keeps_its_meaning_in_every_encoding(
+    standard_output: Callable[..., None], encoding: str, render: Callable[[object], str]
+) -> None:
+    value = {"Jürgen": "Łukasz 日本 😀 \x7f\u202e"}
+    reading, writing = os.pipe()
+    standard_output(writing, encoding)
+    click.echo(render(value))
+    written = os.read(reading, 1000).decode()
+    os.close(reading)
+    assert json.loads(written) == value
+    assert ("Jürgen" in written) == (encoding == "utf-8")
+    assert written.strip().isprintable()
 
 
 @pytest.mark.processes

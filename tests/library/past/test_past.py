@@ -186,6 +186,14 @@ def test_the_listed_results_say_which_commands_to_repeat_after_a_restore(
     assert caution in cli("inspect", data, "--from", before + 1, CLASS)
 
 
+def test_a_listed_command_keeps_the_characters_that_a_code_page_lacks(member: Make, data: Path) -> None:
+    with member(Store()) as replica:
+        replica.submit(Store.wipe, "Łódź")
+    command = [sys.executable, "-m", "oarlock", "inspect", data, "--command=wipe"]
+    listed = subprocess.check_output(command, env=os.environ | {"PYTHONIOENCODING": "cp1252"})
+    assert rb"wipe('\u0141\xf3d\u017a')" in listed
+
+
 def test_named_structures_need_no_class(member: Make, cli: Cli, data: Path, tmp_path: Path) -> None:
     with (
         closing(PortReservation()) as ports,
