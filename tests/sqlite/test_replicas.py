@@ -244,7 +244,7 @@ async def test_a_starved_member_advises_a_process_of_its_own(
     computing = asyncio.ensure_future(asyncio.to_thread(compute))
     try:
         async with asyncio.timeout(PATIENCE):
-            while "pass shared=True" not in caplog.text:
+            while "To separate the member from your own threads" not in caplog.text:
                 await replica.submit(Script.run, [rows])
     finally:
         sys.setswitchinterval(interval)

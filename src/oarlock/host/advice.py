@@ -12,6 +12,8 @@ from contextlib import contextmanager
 
 import msgspec
 
+from oarlock.host.unix import INSTEAD_OF_SHARED, fcntl
+
 
 class Wording(msgspec.Struct, frozen=True):
     """The parts of messages that depend on the product. The defaults fit the server and a `Replica`."""
@@ -36,7 +38,9 @@ class Wording(msgspec.Struct, frozen=True):
         "use an https URL, and require a token with token_file=…, or client certificates with "
         "serve_tls=Certificates(trusted_ca_file=…)"
     )
-    if_directory_in_use: str = "to let several processes use one member, give each of them shared=True"
+    if_directory_in_use: str = "to let several processes use one member, " + (
+        INSTEAD_OF_SHARED if fcntl is None else "give each of them shared=True"
+    )
 
 
 GENERAL = Wording()

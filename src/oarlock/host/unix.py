@@ -9,6 +9,9 @@ try:
 except ImportError:
     fcntl = None  # type: ignore[assignment]
 
+INSTEAD_OF_SHARED = "run the member in one process with serve=URL, and use `oarlock.connect` in the others"
+"""What Windows has in place of ``shared=True``."""
+
 
 def require_unix(what: str, way_out: str = "use WSL") -> None:
     """Raise `UsageError` on Windows."""

@@ -14,7 +14,7 @@ import msgspec
 from oarlock.errors import Stopped, UsageError
 from oarlock.host.addresses import advertised_urls
 from oarlock.host.clock import clock_step
-from oarlock.host.unix import require_unix
+from oarlock.host.unix import INSTEAD_OF_SHARED, require_unix
 from oarlock.host.web_servers import unless_server_stops
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.applied_commands import AppliedCommands
@@ -278,7 +278,7 @@ class Replica(ClusterHandle[M]):
             return LocalAccess(self._adapter, assembly)
         require_unix(
             "shared=True",
-            "run the member in one process and `oarlock.connect` in the others, or use WSL",
+            f"leave it out. If there are several processes, {INSTEAD_OF_SHARED}",
         )
         from oarlock.library.shared.access import SharedAccess  # imported on first use, because it needs Unix
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 
 from oarlock.host.contention import SHORT_SWITCH_INTERVAL, has_default_switch_interval
 from oarlock.host.pauses import slowest_query
+from oarlock.host.unix import INSTEAD_OF_SHARED, fcntl
 from oarlock.monitoring.findings import Finding, warning
 from oarlock.runtime.pauses import PERIOD_SECONDS
 from oarlock.runtime.status import Status
@@ -81,7 +82,8 @@ class StarvationLog:
         else:
             remedies = ["compute in other processes"]
         if not self._is_shared:
-            remedies.append(f"To separate the member from your own threads, {_SHARE}")
+            how = INSTEAD_OF_SHARED if fcntl is None else _SHARE
+            remedies.append(f"To separate the member from your own threads, {how}")
         if has_default_switch_interval():
             remedies.append(
                 f"sys.setswitchinterval({SHORT_SWITCH_INTERVAL}) shortens the waits for threads that run "

@@ -173,6 +173,16 @@ def test_each_refusal_names_the_way_out(tmp_path, ports, capsys, monkeypatch):
     assert not list(tmp_path.iterdir())
 
 
+def test_a_second_member_in_one_directory_is_not_advised_to_share_it(tmp_path, ports):
+    peers = {"a": f"http://{HOST}:{ports.take()}"}
+    arguments = {"name": "a", "data_dir": tmp_path / "data", "initial_cluster": peers}
+    with (
+        oarlock.sync.Replica(Counter[str](), **arguments),
+        pytest.raises(oarlock.DataDirError, match=r"in use by process .* serve=URL.*`oarlock\.connect`"),
+    ):
+        oarlock.sync.Replica(Counter[str](), **arguments).start()
+
+
 def test_the_worker_for_django_is_refused_with_a_way_out():
     program = (
         "import sys; from django.conf import settings; from django.core import management; "
