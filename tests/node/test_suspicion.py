@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import shutil
 from contextlib import asynccontextmanager
 
 import pytest
 
 from oarlock.errors import DataDirError, DataLost, Stopped
+from oarlock.host.files import FileHeld, is_held
 from oarlock.node.force_new_cluster import recover
 from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.history import write_history
@@ -18,14 +20,15 @@ from oarlock.node.suspect_data import (
     SuspectData,
     SuspectDataError,
     store_suspicion,
+    stored_peers,
     stored_suspicion,
 )
 from oarlock.raft.types import Snapshot
-from oarlock.storage import DataDir, RealFiles
+from oarlock.storage import DataDir, RealFiles, datadir
 from oarlock.storage.datadir import PeersFileContent, write_file
 from oarlock.wire.handshake import History
 from tests.node.parts import NOWHERE, node_in
-from tests.node.test_force_new_cluster import THREE, make, suspect
+from tests.node.test_force_new_cluster import THREE, cluster_in, make, suspect
 from tests.polling import PATIENCE, comes_true
 
 
@@ -155,3 +158,37 @@ async def test_a_quarantine_that_was_interrupted_after_its_last_file_is_complete
     store_suspicion(RealFiles(), tmp_path, SuspectData("stale", cause=LossCause.STALE, quarantine="moved"))
     async with suspecting(tmp_path):
         assert stored_suspicion(tmp_path, RealFiles()) is None
+
+
+def hold_once(monkeypatch, name):
+    """Make the next read of a file fail, as on Windows while another program has it open exclusively."""
+    read = datadir._read
+
+    def held(files, path):
+        if path.name != name:
+            return read(files, path)
+        monkeypatch.setattr(datadir, "_read", read)
+        raise FileHeld(errno.EACCES, "it is held", str(path))
+
+    monkeypatch.setattr(datadir, "_read", held)
+
+
+def test_a_held_list_of_peers_is_an_error_of_the_data_directory(tmp_path, monkeypatch):
+    hold_once(monkeypatch, PEERS)
+    with pytest.raises(DataDirError, match="it is held") as raised:
+        stored_peers(tmp_path, RealFiles())
+    assert is_held(raised.value)
+
+
+async def test_a_start_completes_an_interrupted_recovery_although_its_identity_is_held(tmp_path, monkeypatch):
+    await make(tmp_path)
+    interrupted = DataDir.identity(tmp_path).changed(cluster_id="8", recovering=True)
+    write_file(RealFiles(), tmp_path, "IDENTITY", interrupted)
+    hold_once(monkeypatch, "IDENTITY")
+    node = node_in(tmp_path)
+    try:
+        runtime = await node.start()
+        assert runtime.configuration.voters == (3,)
+    finally:
+        await node.close()
+    assert cluster_in(tmp_path) == 8

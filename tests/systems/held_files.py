@@ -281,7 +281,7 @@ async def test_a_file_that_cannot_even_be_read_does_not_count_as_missing(tmp_pat
         assert DataDir.in_use_before(tmp_path)
         with pytest.raises(StorageError, match="virus scanner"):
             node._stored_history(tmp_path)
-        with pytest.raises(FileHeld):
+        with pytest.raises(StorageError, match="virus scanner"):
             stored_peers(tmp_path, RealFiles())
 
 

@@ -40,6 +40,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, DataLost, StorageError, UsageError
 from oarlock.host.addresses import parse_peer_url
+from oarlock.host.files import is_held
 from oarlock.node.former_peers import write_former_peers
 from oarlock.node.history import LANDMARKS, describe, read_history, write_history
 from oarlock.node.quarantine import RECORD
@@ -196,7 +197,9 @@ def complete_recovery(files: Files, path: Path, random: Random, now: float) -> N
     """
     try:
         identity = DataDir.identity(path, files)
-    except StorageError:
+    except StorageError as error:
+        if is_held(error):  # It may be released before the directory is opened, with the recovery unfinished.
+            raise
         return  # opening the directory reports the error
     if identity is not None and identity.recovering:
         with locked(files, path) as directory:

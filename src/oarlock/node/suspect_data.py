@@ -106,11 +106,14 @@ def stored_suspicion(directory: Path, files: Files | None = None) -> SuspectData
 
 
 def stored_peers(directory: Path, files: Files) -> PeersFileContent | None:
-    """Return the content of the file PEERS; None if it is missing or unreadable. Raises `FileHeld`."""
+    """Return the content of the file PEERS; None if it is missing or unreadable.
+
+    Raises `StorageError` if another program holds the file.
+    """
     try:
         return read_file(files, directory / PEERS, PeersFileContent)
-    except FileHeld:
-        raise
+    except FileHeld as error:
+        raise unusable(directory, error) from None
     except (DataLost, OSError):
         return None
 
