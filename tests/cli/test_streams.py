@@ -77,14 +77,20 @@ def test_a_closed_pipe_is_distinguished_from_a_full_disk(standard_output: Callab
 
 
 @pytest.mark.parametrize(
-    ("encoding", "written"), [("utf-8", "✓ é".encode()), ("latin-1", b"? \xe9"), ("ascii", "✓ é".encode())]
+    ("encoding", "written"),
+    [
+        ("utf-8", "✓ é 😀".encode()),
+        ("ascii", "✓ é 😀".encode()),
+        ("latin-1", b"\\u2713 \xe9 \\U0001f600"),
+        ("cp1251", rb"\u2713 \u00e9 \U0001f600"),
+    ],
 )
-def test_characters_that_the_encoding_lacks_become_question_marks(
+def test_characters_that_the_encoding_lacks_are_escaped(
     standard_output: Callable[..., None], encoding: str, written: bytes
 ) -> None:
     reading, writing = os.pipe()
     standard_output(writing, encoding)
-    print("✓ é", os.fsdecode(b"\xff"))
+    print("✓ é 😀", os.fsdecode(b"\xff"))
     assert os.read(reading, 100) == written + b" \xff\n"
     os.close(reading)
 

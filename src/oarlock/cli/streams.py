@@ -81,8 +81,8 @@ class _StderrWriter(_CompleteWriter):
 def replace_streams() -> None:
     """Replace `sys.stdout` and `sys.stderr` with unbuffered streams that write everything.
 
-    Writing raises `OutputError` if standard output fails. Characters that cannot be encoded are written as
-    `?`. If a stream's encoding is ASCII, which usually means that no locale is set, UTF-8 is used instead.
+    Writing raises `OutputError` if standard output fails. Characters that cannot be encoded are escaped.
+    If a stream's encoding is ASCII, which usually means that no locale is set, UTF-8 is used instead.
     """
     codecs.register_error(_UNPRINTABLE, _replaced)
     for name, kind in (("stdout", _CompleteWriter), ("stderr", _StderrWriter)):
@@ -122,8 +122,14 @@ def _text(file: _CompleteWriter, encoding: str) -> io.TextIOWrapper:
 
 
 def _replaced(error: UnicodeError) -> tuple[bytes, int]:
-    """Handle an encoding error: write surrogate-escaped bytes unchanged, and other characters as `?`."""
+    """Handle an encoding error: write surrogate-escaped bytes unchanged, and escape other characters."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
-    codes = map(ord, error.object[error.start : error.end])
-    return bytes(code - 0xDC00 if 0xDC80 <= code <= 0xDCFF else ord("?") for code in codes), error.end
+    return b"".join(_escaped(ord(each)) for each in error.object[error.start : error.end]), error.end
+
+
+def _escaped(code: int) -> bytes:
+    if 0xDC80 <= code <= 0xDCFF:
+        return bytes([code - 0xDC00])
+    # Python's strings and etcdctl's quoted strings agree on these two escapes, but not on \x.
+    return (rf"\u{code:04x}" if code <= 0xFFFF else rf"\U{code:08x}").encode()
