@@ -158,6 +158,8 @@ def test_a_call_leaves_the_session_of_its_caller_alone_if_the_scope_is_the_threa
 ) -> None:
     monkeypatch.setattr(db, "session", scoped_session(db.session.session_factory, scopefunc))
     (machine := Shop()).book("ann")
+    # gevent may replace this class after the session was created.
+    monkeypatch.setattr(threading, "local", type("local", (threading.local,), {}))
     with create_app(SQLALCHEMY_BINDS={"prices": "sqlite://"}).app_context():
         db.session.add(price := Price())
         assert (machine.guests(), machine.book("bob")) == (["ann"], 2)

@@ -88,7 +88,7 @@ class Application:
 def _session_slot(db: SQLAlchemy) -> tuple[dict[Any, Any], Any]:
     """Return the dictionary in which `db.session` keeps the session of the current scope, and its key."""
     registry: Any = db.session.registry
-    if isinstance(registry.registry, threading.local):  # The session has no `scopefunc`.
+    if not hasattr(registry, "scopefunc"):  # Its sessions are in a `threading.local`.
         return vars(registry.registry), "value"
     return registry.registry, registry.scopefunc()
 
