@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import oarlock
+from oarlock.library.member import snapshot_timing
 from oarlock.storage.archive import archived_files
 from oarlock.storage.files import RealFiles
 from tests.deployments.processes import Deployment
@@ -16,6 +17,10 @@ pytestmark = pytest.mark.processes
 
 class Shop(oarlock.SqliteMachine):
     schema = "create table pictures (data); create table orders (cents integer)"
+
+    def __init__(self) -> None:
+        # This runs only in the members' processes. A snapshot in a pause would release the held one, too.
+        snapshot_timing.PAUSE_SECONDS = 3600
 
     @oarlock.command
     def fill(self) -> None:
