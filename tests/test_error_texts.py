@@ -15,6 +15,7 @@ READERS_OF_TEXTS = {
     "errors.py": ["shortens a quoted timeout, and decides nothing"],
     "lab/site.py": ["edits HTML"],
     "machine/error_texts.py": ["our own, from older releases and cached outcomes"],
+    "machine/execution/on_leader/entries.py": ["our own, in a logged failure, which has no code"],
     "machine/values/gate.py": ["msgspec's"],
     "machine/encoding/reader.py": ["msgspec's"],
     "monitoring/sqlite_findings.py": ["a warning in a status, by the constant from which it was made"],

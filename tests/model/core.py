@@ -31,7 +31,7 @@ STATE_MACHINE_SAFETY = "all members apply the same entry at an index"
 LEADER_COMPLETENESS = "each member that could be elected has all applied entries on its disk"
 NO_ERRORS = "the core raises no error"
 
-_FOR_PEOPLE = {"leaderless_because", "leader_silence"}
+_FOR_PEOPLE = {"leaderless_because", "leader_silence", "_transfers"}
 """Attributes of the core that no decision reads."""
 
 
