@@ -22,6 +22,7 @@ from oarlock.library.backup_file import write_backup
 from oarlock.library.member import snapshot_timing
 from oarlock.library.past.past import Past
 from oarlock.storage.files import DiskUsage, RealFiles
+from tests.crash_images import copy_running
 from tests.platforms import not_on_windows
 from tests.polling import PATIENCE, until
 from tests.settings import seed_or
@@ -343,7 +344,7 @@ async def test_two_members_with_new_code_recover_from_a_crash_without_the_third(
     for _ in range(20):
         await a.submit(Bank.transfer, "ann", "bob", 1)
     # This copy has the last command and its checksum, but its log does not say that it is committed.
-    crashed = shutil.copytree(tmp_path / "a", tmp_path / "crashed")
+    copy_running(tmp_path / "a", crashed := tmp_path / "crashed")
     await asyncio.gather(close_without_snapshot(a), close_without_snapshot(c))
     shutil.copytree(tmp_path / "a/checksums", crashed / "checksums", dirs_exist_ok=True)
 

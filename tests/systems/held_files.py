@@ -94,7 +94,13 @@ def test_the_wait_is_bounded(file: Path, call, monkeypatch: pytest.MonkeyPatch) 
 
 @each_call
 async def test_the_event_loop_never_waits(file: Path, call, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(time, "sleep", lambda _: pytest.fail("it has slept"))
+    sleep = time.sleep
+
+    def sleep_only_elsewhere(seconds: float) -> None:
+        assert threading.current_thread() is not threading.main_thread(), "it has slept"
+        sleep(seconds)
+
+    monkeypatch.setattr(time, "sleep", sleep_only_elsewhere)
     with held(file), pytest.raises(FileHeld):
         call(file)
 
@@ -286,12 +292,12 @@ async def test_a_file_that_cannot_even_be_read_does_not_count_as_missing(tmp_pat
 
 
 def test_a_held_directory_is_discarded_in_the_background(file: Path) -> None:
+    earlier = set(threading.enumerate())  # Another test may have left a directory that is still open.
     with held(file):
         files.discard_tree(file.parent)
         assert file.exists()
-        threads = [each for each in threading.enumerate() if each.name == "oarlock-discard"]
-    for thread in threads:
-        thread.join()
+        [thread] = set(threading.enumerate()) - earlier
+    thread.join()
     assert not file.parent.exists()
 
 
