@@ -4,20 +4,14 @@ A `ProcessCluster` starts members with etcd's flags, so it can run either `oarlo
 member's data and log output are kept in the cluster's directory, so both survive SIGKILL. A `ProcessCluster`
 only sends signals to processes that it has started. On Linux with `setpriv`, the members are killed when
 their parent exits.
-
-The members' ports are below the kernel's ephemeral range, so a port is still free when its member restarts. A
-`PortReservation` reserves a TCP port by binding the UDP port of the same number. Two clusters therefore never
-pick the same port, even in different processes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-import random
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -28,6 +22,8 @@ from typing import TYPE_CHECKING
 
 from oarlock.decoders import json_decoder
 from oarlock.errors import OarlockError
+from oarlock.host.ports import HOST as HOST
+from oarlock.host.ports import PortReservation as PortReservation
 from oarlock.runtime.startup import connected, unfinished
 from oarlock.runtime.status import Status
 
@@ -35,8 +31,6 @@ if TYPE_CHECKING:
     from oarlock.server.demo_certificates import DemoCertificates
 
 OARLOCK = (sys.executable, "-m", "oarlock.cli", "serve")
-HOST = "127.0.0.1"
-_PORTS = range(20_000, 32_000)
 _POLL_SECONDS = 0.02
 _LOG_TAIL_LINES = 15
 TIMEOUT = 60.0
@@ -49,40 +43,6 @@ member exits, the wait ends immediately.
 
 class ProcessError(OarlockError):
     """A member did not start, respond or stop as requested. The message shows the member's latest output."""
-
-
-class PortReservation:
-    """Free TCP ports on 127.0.0.1.
-
-    Until `close` is called, no other `PortReservation` takes the same ports.
-    """
-
-    def __init__(self) -> None:
-        self._held: list[socket.socket] = []
-
-    def take(self) -> int:
-        """Reserve and return a free port."""
-        rng = random.SystemRandom()
-        for _ in range(500):
-            port = rng.choice(_PORTS)
-            lock = socket.socket(type=socket.SOCK_DGRAM)
-            try:
-                lock.bind((HOST, port))
-                with socket.socket() as probe:
-                    if os.name != "nt":  # there, the option allows a port that is in use
-                        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                    probe.bind((HOST, port))
-            except OSError:
-                lock.close()
-                continue
-            self._held.append(lock)
-            return port
-        raise ProcessError("no free port found in 500 attempts")
-
-    def close(self) -> None:
-        for lock in self._held:
-            lock.close()
-        self._held.clear()
 
 
 def _die_with_parent() -> Sequence[str]:

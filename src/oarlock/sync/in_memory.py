@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable
+from contextlib import closing
 from typing import Any, cast
 
 from oarlock.errors import UsageError
 from oarlock.host.concurrency.background import post
+from oarlock.host.ports import HOST, PortReservation
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.named.client import consumer
@@ -35,16 +36,16 @@ class InMemoryMember:
     """
 
     def __init__(self, machine: Callable[[], StateMachine]) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
-            peer, self.url = (f"http://127.0.0.1:{each.getsockname()[1]}" for each in (one, other))
-        self._replica = Replica(
-            machine(), name="test", data_dir=None, initial_cluster={"test": peer}, serve=self.url
-        )
         self._leases: list[lease.Lease] = []
         self._consumers: list[consumer.ConsumerCalls[Any]] = []
         self._before: dict[RemoteAccess, Endpoints] = {}
-        self.client = connect(machine, self.url, request_timeout=_TIMEOUT)
-        _run(self._start)
+        with closing(PortReservation()) as ports:
+            peer, self.url = (f"http://{HOST}:{ports.take()}" for _ in range(2))
+            self._replica = Replica(
+                machine(), name="test", data_dir=None, initial_cluster={"test": peer}, serve=self.url
+            )
+            self.client = connect(machine, self.url, request_timeout=_TIMEOUT)
+            _run(self._start)
 
     def advance(self, seconds: Duration) -> None:
         """Move the cluster's clock forward, as if the program had paused: TTLs, delays and leases end."""
