@@ -18,6 +18,7 @@ from oarlock.server.processes import HOST
 from tests.library.remote.conftest import members as members
 from tests.library.remote.office import Office
 from tests.library.remote.raw import RawClient
+from tests.node.test_suspicion import hold_once
 from tests.polling import PATIENCE, until
 
 pytestmark = pytest.mark.slow
@@ -63,6 +64,17 @@ async def test_members_that_were_both_recovered_report_each_other(members, caplo
     second = await members.start("b")
     assert second.status().cluster_id == first.status().cluster_id
     await until(lambda: not first.status().conflicts)
+
+
+async def test_a_member_asks_its_former_peers_although_their_list_was_held_at_its_start(members, monkeypatch):
+    await stopped_cluster(members, "ab")
+    for name in "ab":
+        oarlock.recover(members.directory / name)
+    (members.directory / "b" / former_peers.FORMER).unlink()  # Only "a" can find the conflict now.
+    await members.start("b")
+    hold_once(monkeypatch, former_peers.FORMER)
+    first = await members.start("a")
+    await until(lambda: first.status().conflicts)
 
 
 @pytest.mark.slow

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataLost, UsageError, WireError
 from oarlock.host.addresses import parse_peer_url
+from oarlock.host.files import FileHeld
 from oarlock.node.history import CONFLICT_SECONDS, HistoryTracker
 from oarlock.node.ports import Environment
 from oarlock.node.rules import HistoryRelation, are_rivals
@@ -43,9 +44,14 @@ class _Content(msgspec.Struct, frozen=True):
 
 
 def read_former_peers(files: Files, directory: Path, cluster_id: int) -> tuple[tuple[NodeId, str], ...]:
-    """Return the ID and the URL of each former peer; nothing if the file is missing or unreadable."""
+    """Return the ID and the URL of each former peer; nothing if the file is missing or unreadable.
+
+    Raises `FileHeld` if another program holds the file.
+    """
     try:
         found = read_file(files, directory / FORMER, _Content)
+    except FileHeld:
+        raise
     except (DataLost, OSError):
         return ()
     return found.peers if found is not None and found.cluster_id == cluster_id else ()

@@ -172,6 +172,7 @@ class MemberInstance:
         self.machine = application.open(directory, parts)
         self.storage, snapshots = self._open_storage(directory, self.machine)
         peers = None if directory is None else stored_peers(directory.path, self._files)
+        former_peers = self._stored_former_peers(directory)
         settled = None if peers is None or join_response else peers.settled
         self.runtime = runtime = Runtime(
             self.machine,
@@ -232,8 +233,7 @@ class MemberInstance:
                 parts.callback(runtime.spawn(self._watch_mount(self._files, directory.path)).cancel)
             if environment.probes_disk:
                 start_probing(runtime, environment.host(), self._files, directory.wal_dir, parts)
-            if environment.watches_former_peers:
-                self._watch_former_peers(directory.path)
+            self._watch_former_peers(former_peers)
             self._store_peers(peers, settled)
 
     def _run_surveys(self, locator: Locator, *, has_joined: bool) -> None:
@@ -371,9 +371,18 @@ class MemberInstance:
                     await runtime.change_membership(Change(history=history_id))
             await asyncio.sleep(self._settings.config.heartbeat_interval)
 
-    def _watch_former_peers(self, path: Path) -> None:
+    def _stored_former_peers(self, directory: DataDir | None) -> tuple[tuple[NodeId, str], ...]:
+        """Read the file FORMER early, while the start can still begin again if the file is held."""
+        if directory is None or not self._environment.watches_former_peers:
+            return ()
+        try:
+            return read_former_peers(self._files, directory.path, self._identity.cluster_id)
+        except OSError as error:
+            raise unusable(directory.path, error) from None
+
+    def _watch_former_peers(self, peers: tuple[tuple[NodeId, str], ...]) -> None:
         former = FormerPeers(self.runtime, self.history, self._environment)
-        for peer, url in read_former_peers(self._files, path, self._identity.cluster_id):
+        for peer, url in peers:
             self.parts.callback(self.runtime.spawn(former.watch(peer, url)).cancel)
 
     # ---- Preparing for data loss
