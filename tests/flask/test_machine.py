@@ -315,7 +315,7 @@ def test_two_instances_cannot_share_an_application() -> None:
 def test_the_application_and_the_database_end_with_their_instance() -> None:
     apps = []
     machine = shop_with(lambda: apps.append(weakref.ref(flask.current_app._get_current_object())))()
-    assert machine.guests() == []  # After a flush, the model would keep the dialect in its cache.
+    machine.book("ann")  # After a flush, the model keeps the dialect in its cache.
     file = Path(machine.db._store.copy.path)
     del machine
     for _ in range(3):  # Each weak dictionary only lets go of its value once the key has been collected.

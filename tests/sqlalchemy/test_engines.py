@@ -7,6 +7,7 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import closing, suppress
 from datetime import date
+from pathlib import Path
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -223,6 +224,19 @@ def fail_after_commit(bind: sa.Engine) -> None:
 def abandon(bind: sa.Engine) -> None:
     Session(bind).execute(sa.insert(Tag), {"name": "a"})
     gc.collect(1)
+
+
+@pytest.mark.slow
+def test_the_database_ends_with_its_instance_and_its_engine() -> None:
+    run(leader := leader_for(relate))  # After a flush, the model keeps the dialect in its cache.
+    bind, file = engine(leader.machine), Path(leader.machine.db._store.copy.path)
+    expected = names(bind)
+    del leader
+    gc.collect()
+    assert names(bind) == expected != []
+    del bind
+    gc.collect()
+    assert not file.exists()
 
 
 @pytest.mark.parametrize(("work", "text"), [(fail_after_commit, "too late"), (abandon, "neither committed")])

@@ -9,6 +9,7 @@ import sqlite3
 from contextlib import closing
 from functools import partial
 from typing import Any, cast
+from weakref import ref
 
 from flask import has_request_context
 from sqlalchemy import Engine, NullPool
@@ -59,7 +60,8 @@ def _connect(engine: Engine, machine: SqliteMachine) -> None:
     if dialect.loaded_dbapi not in (sqlite3, sqlite3.dbapi2):
         raise _ignored(store, "the engine's option `module`")
     dialect.serve(machine)
-    dialect.open_connection = partial(_open_connection, store)
+    # The models' caches keep the dialect, which must not keep the files of a dropped state machine open.
+    dialect.open_connection = partial(_open_connection, ref(store))
     # SQLAlchemy has no public way to build another pool with the same listeners, so imitate `recreate`.
     create: Any = pool._invoke_creator
     with closing(create(None)) as trial:
@@ -68,7 +70,9 @@ def _connect(engine: Engine, machine: SqliteMachine) -> None:
     engine.pool = NullPool(create, reset_on_return=None, dialect=dialect, _dispatch=pool.dispatch)
 
 
-def _open_connection(store: Store, **arguments: Any) -> Connection:
+def _open_connection(weak_store: ref[Store], **arguments: Any) -> Connection:
+    if (store := weak_store()) is None:
+        raise UsageError(NO_DATABASE)
     # An application that serves requests too would otherwise read this member's rows, however stale.
     if running_call() is None and has_request_context():
         raise UsageError(NO_DATABASE)

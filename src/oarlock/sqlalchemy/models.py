@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from typing import Any
-from weakref import WeakSet
+from typing import Any, cast
+from weakref import WeakSet, ref
 
 from sqlalchemy import Dialect, Table
 from sqlalchemy.schema import CreateIndex, CreateTable
@@ -33,9 +33,15 @@ class ModelCheck:
     """Compares each table once, when a statement first uses its `MetaData` after the last upgrade."""
 
     def __init__(self, store: Store, version: int, warnings: dict[str, str]) -> None:
-        self._store, self._version, self._warnings = store, version, warnings
+        # The models' caches keep the dialect and this check, even after the state machine is dropped.
+        self._weak_store = ref(store)
+        self._version, self._warnings = version, warnings
         self._statements: WeakSet[Any] = WeakSet()
         self._tables: WeakSet[Table] = WeakSet()
+
+    @property
+    def _store(self) -> Store:
+        return cast(Store, self._weak_store())  # The connection of the running statement keeps it alive.
 
     def before_statement(self, context: Any) -> None:
         compiled = context.compiled
