@@ -128,7 +128,9 @@ async def test_the_watchdog_hears_of_a_member_that_recovers_and_has_no_leader(
         assert not times
 
     def hear_new_pings() -> None:
-        while select.select([systemd], [], [], 0)[0]:
+        waiting = select.poll()
+        waiting.register(systemd, select.POLLIN)
+        while waiting.poll(0):
             systemd.recv(100)
         hear(b"WATCHDOG=1", 10)
 

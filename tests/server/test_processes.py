@@ -72,7 +72,9 @@ time.sleep(600)
         starter.kill()
     if late:
         (tmp_path / "ended").write_text("yes\n")
-    ended, _, _ = select.select([pidfd], [], [], 60)
+    waiting = select.poll()
+    waiting.register(pidfd, select.POLLIN)
+    ended = waiting.poll(60_000)
     os.close(pidfd)
     assert ended
 
