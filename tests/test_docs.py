@@ -65,7 +65,7 @@ def anchors(path: Path) -> set[str]:
 
 def test_the_readme_repeats_the_figures_of_the_performance_page() -> None:
     number = re.compile(r"\d[\d,.]*\d")
-    _, _, rest = (ROOT / "README.md").read_text().partition("**Performance.**")
+    _, _, rest = (ROOT / "README.md").read_text().partition("**[Performance]")
     headlines = set(number.findall(rest.partition("\n## ")[0]))
     assert len(headlines) >= 3
     assert headlines <= set(number.findall((ROOT / "docs/reference/performance.md").read_text()))
