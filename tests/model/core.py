@@ -32,7 +32,7 @@ LEADER_COMPLETENESS = "each member that could be elected has all applied entries
 NO_ERRORS = "the core raises no error"
 
 _FOR_PEOPLE = {"leaderless_because", "leader_silence", "_transfers"}
-"""Attributes of the core that no decision reads."""
+"""Attributes of the core that none of its own decisions reads."""
 
 
 @dataclass(frozen=True)

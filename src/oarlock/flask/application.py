@@ -110,8 +110,8 @@ def application_of(machine: SqliteMachine) -> Application:
     if (found := _applications.get(database)) is None:
         if _thread.creating:
             raise UsageError(
-                f"{_thread.creating}.create_app uses a state machine, whose methods need its result: move "
-                "that into a command or an upgrade"
+                f"{_thread.creating}.create_app uses a state machine, but its methods cannot run before the "
+                "application exists: move that call into a command or an upgrade"
             )
         # A member does this before it starts any thread. If a test's threads race, all use the same result.
         found = _applications.setdefault(database, _outside_request(partial(Application, machine)))
