@@ -130,7 +130,7 @@ else:
 
 register_former_modules(__name__)
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 __all__ = [
     "AppliedCommand",
