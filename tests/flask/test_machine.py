@@ -323,6 +323,16 @@ def test_the_application_and_the_database_end_with_their_instance() -> None:
     assert (apps[0](), file.exists()) == (None, False)
 
 
+@pytest.mark.slow
+def test_a_kept_engine_outlives_its_instance() -> None:
+    (machine := Shop()).book("ann")
+    kept = engine(machine)
+    del machine
+    for _ in range(3):
+        gc.collect()
+    assert sa.inspect(kept).get_table_names() == ["booking"]
+
+
 @pytest.mark.processes
 def test_oarlock_imports_no_flask_and_a_factory_needs_no_import_of_oarlock() -> None:
     programs = (

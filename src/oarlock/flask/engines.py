@@ -60,7 +60,8 @@ def _connect(engine: Engine, machine: SqliteMachine) -> None:
     if dialect.loaded_dbapi not in (sqlite3, sqlite3.dbapi2):
         raise _ignored(store, "the engine's option `module`")
     dialect.serve(machine)
-    # The models' caches keep the dialect, which must not keep the files of a dropped state machine open.
+    # The engine keeps the database open. Its dialect must not, because that stays in the models' caches.
+    cast(Any, engine).oarlock_store = store
     dialect.open_connection = partial(_open_connection, ref(store))
     # SQLAlchemy has no public way to build another pool with the same listeners, so imitate `recreate`.
     create: Any = pool._invoke_creator
