@@ -220,7 +220,8 @@ class SharedService(Service):
 
     @property
     def _exiting(self) -> bool:
-        return self._exit.is_set() or self._access.failed.done()
+        # Requests fail as soon as the runtime does, one iteration before `LocalAccess.failed` completes.
+        return self._exit.is_set() or self.frontend.runtime.failed.done()
 
     def _fail(self, failed: asyncio.Future[BaseException]) -> None:
         _log.error("the shared member cannot continue, and is started again: %s", failed.result())
