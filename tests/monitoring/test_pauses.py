@@ -138,6 +138,7 @@ def test_a_signal_that_arrives_during_a_collection_reaches_the_program() -> None
     def interrupt(number: int, frame: object) -> None:
         raise TimeoutError
 
+    gc.collect()  # The finalizers of earlier tests' garbage would run the handler, and discard its exception.
     others, before = gc.callbacks[:], signal.signal(signal.SIGUSR1, interrupt)
     gc.callbacks.clear()  # Hypothesis has a callback, too.
     try:
