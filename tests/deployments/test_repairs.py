@@ -236,6 +236,42 @@ def test_equal_bytes_do_not_hide_a_difference_from_a_renumbered_member() -> None
     Scene(script, make).play()
 
 
+@pytest.mark.slow
+def test_results_from_before_a_renumbering_are_no_difference(monkeypatch: pytest.MonkeyPatch) -> None:
+    old_hosts = {"n3"}
+
+    def make() -> Any:
+        Status = enum.Enum("Status", "NEW DONE" if running_host() in old_hosts else "NEW CANCELLED DONE")
+
+        def finish(self: Any) -> Any:
+            self.orders[1] = Status.DONE
+            return Status.DONE
+
+        def create(self: Any) -> None:
+            self.orders = {}
+
+        def pay(self: Any, amount: int, drift: bool) -> None:
+            pass
+
+        finish.__annotations__["return"] = Status
+        members = {"__init__": create, "finish": command(finish), "pay": command(pay)}
+        return type("Orders", (StateMachine,), members | {"__annotations__": {"orders": dict[int, Status]}})()
+
+    async def script(scene: Scene) -> None:
+        with monkeypatch.context() as patch:  # The restart fits between two comparisons.
+            patch.setattr(ReplicaCheck, "_compare_results", lambda *_, **__: None)
+            await scene.submit(type(scene.machines["n1"]).finish)
+            await asyncio.sleep(5.0)
+            old_hosts.clear()
+            scene.cluster.members["n3"].kill()
+            scene.cluster.world.after(0.1, scene.cluster.members["n3"].start)
+            await asyncio.sleep(5.0)
+        await asyncio.sleep(5.0)
+        assert [scene.runtime(host).difference for host in HOSTS] == [None] * 3
+
+    Scene(script, make).play()
+
+
 @pytest.mark.mutations
 def test_a_check_that_ignores_results_is_caught() -> None:
     mutation = Mutation("results_ignored", "", ReplicaCheck._compare_results, "if found is None:", "if True:")

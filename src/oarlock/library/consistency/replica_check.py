@@ -197,6 +197,7 @@ class ReplicaCheck:
         self._logged: set[str] = set()
         """Commands whose mismatch has been logged."""
         subscribe(runtime, Message, self._receive)
+        peers.on_same_numbering = self._forget_results_of
 
     async def run(self) -> None:
         """Compare checksums with peers, and repair this member if it diverges. Runs until cancelled."""
@@ -294,6 +295,10 @@ class ReplicaCheck:
             self._results.setdefault(sender, deque(maxlen=_KEPT)).append(message)
 
     # ---- Results
+
+    def _forget_results_of(self, member: NodeId) -> None:
+        """Drop what a member has sent with its former numbering, which would now pass for a difference."""
+        self._results.pop(member, None)
 
     def _send_results(self) -> None:
         own = self._machine.fingerprints

@@ -43,6 +43,7 @@ class PeerCode:
         known: Whether the classes of a majority are known, and the other members have had time to answer.
         uniform: Whether, in addition, all accept the same calls, so that `check` need not be called.
         unsure: For each command whose validation may differ, the members that `probe` has to ask.
+        on_same_numbering: Called with a member for which `is_renumbered` has ceased to hold.
     """
 
     def __init__(
@@ -63,6 +64,7 @@ class PeerCode:
         self._differing: set[str] = set()
         """The commands whose parameters differ on some member."""
         self._renumbered: set[NodeId] = set()
+        self.on_same_numbering: Callable[[NodeId], None] = lambda member: None
         self._first_sources: dict[NodeId, int] = {}
         """The `Code.sources` that this member has found on the others at its start."""
         self.unsure: dict[str, list[NodeId]] = {}
@@ -133,7 +135,10 @@ class PeerCode:
         edited = {each: self._schemas[each] for each in sources if sources[each] != self._code.sources}
         self._differing = rules.differing_commands(own, self._schemas)
         self._senders.learn(self._schemas, self._reports, self._differing)
-        self._renumbered = rules.renumbered_members(own, self._schemas)
+        renumbered = rules.renumbered_members(own, self._schemas)
+        for member in sorted(self._renumbered - renumbered):
+            self.on_same_numbering(member)
+        self._renumbered = renumbered
         self.unsure = rules.commands_to_probe(own, edited)
         if not self.known:
             self._first_sources = sources
