@@ -72,6 +72,10 @@ class Cluster:
         for number in range(count):
             put = rpc_pb2.PutRequest(key=b"stored%d" % number, value=large())
             await self.channels[0].unary("/etcdserverpb.KV/Put", put.SerializeToString(), timeout=PATIENCE)
+        # A member estimates the cost of a write from its own data, so each has to have applied the values.
+        read = rpc_pb2.RangeRequest(key=b"stored", count_only=True).SerializeToString()
+        for channel in self.channels:
+            await channel.unary("/etcdserverpb.KV/Range", read, timeout=PATIENCE)
 
     def everywhere(self, method: str, request: Any, text: str) -> Provoke:
         message = request if isinstance(request, bytes) else request.SerializeToString()
