@@ -59,7 +59,7 @@ async def served(tmp_path: Path) -> AsyncIterator[tuple[Any, int]]:
             cwd=Path(__file__).parents[2],
         )
         try:
-            config = tmp_path / "cluster" / "client.toml"
+            config = tmp_path / "cluster" / "admin.toml"
             async with oarlock.connect(Tangled, config, request_timeout=PATIENCE) as client:
                 await client.wait_for_leader()
                 yield client, member.pid
@@ -72,8 +72,10 @@ async def test_cycles_of_the_application_are_collected(served: tuple[Any, int]) 
     client, process = served
     memory = Memory(process)
     before = memory.now()["RssAnon"]
-    for _ in range(2 * GROWTH_MIB):
+    for number in range(2 * GROWTH_MIB):
         await refused(client.submit(Tangled.reject, bytes(MIB)), oarlock.CommandFailed, "rejected")
+        if number % 10 == 0:  # By itself, the member compacts once a second, however much has arrived.
+            await client.snapshot()
     assert memory.now()["RssAnon"] - before < GROWTH_MIB
 
 
