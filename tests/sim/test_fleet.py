@@ -63,6 +63,14 @@ def test_a_former_volume_that_is_let_back_in_gets_its_whole_entry(seed):
     assert report.passed, report.failure
 
 
+def test_a_former_volume_that_returns_right_after_its_replacement_rejoins():
+    plan = draw(14100090)
+    assert "former_volume" in [fault.kind for fault in plan.faults]
+    with quiet():
+        report = Simulation(plan).run()
+    assert report.passed, report.failure
+
+
 def interrupt_replacement(orchestrator, fleet):
     """Begin to replace a voter at a new address, and mount its former volume. Return it and that ID."""
     container = voters_of(fleet)[1]

@@ -172,8 +172,11 @@ class PeerAddresses:
         members = members | {each.id: each for each in self._located if each.id not in members}
         self._settled = settle(self._peers, self._settled, raft.committed_configuration)
         self.moved = self.moved and self._is_unrecorded()
-        for node_id in self._known:
+        for node_id, member in self._known.items():
             if node_id in members or node_id in self._leaving:
+                continue
+            # If a lost voter's volume returns, it only takes a new ID if it is rejected during its start.
+            if is_lost_voter(member):
                 continue
             seconds = _GRACE_TIMEOUTS * raft.config.election_timeout
             self._leaving[node_id] = asyncio.get_running_loop().call_later(seconds, self._forget, node_id)
