@@ -136,6 +136,19 @@ async def test_old_and_new_members_stay_connected_until_a_little_after_the_chang
     assert sorted(world.told) == [2, 4]
 
 
+async def test_a_lost_voter_is_dropped_as_soon_as_its_removal_is_committed() -> None:
+    change = add_replacement(configuration(1, 2, 3), member(3), successor=4)
+    members = (member(1), member(2), *change.update, *change.add)
+    world = World(configuration(1, 2, 3, learners=(4,), members=members))
+    world.addresses.update()
+    world.configuration = configuration(1, 2, 4, removed=(3,))
+    world.addresses.update()
+    assert sorted(world.told) == [2, 3, 4]
+    world.committed_configuration = world.configuration
+    world.addresses.update()
+    assert sorted(world.told) == [2, 4]
+
+
 async def test_a_member_that_is_added_again_soon_stays_connected() -> None:
     world = World(configuration(1, 2, 3))
     world.addresses.update()

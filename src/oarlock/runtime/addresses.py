@@ -2,8 +2,9 @@
 
 The transport connects to the members of the configuration in effect. While a change of the configuration is
 not committed, the previous members stay connected, too, because the change may be reverted. Removed members
-stay connected for two election timeouts, so that they learn of their removal. The transport also tries the
-addresses from the startup settings, which are the only addresses known to a member with an empty log.
+stay connected for two election timeouts, so that they learn of their removal. Only a lost voter is dropped at
+once. The transport also tries the addresses from the startup settings, which are the only addresses known to
+a member with an empty log.
 
 If the settings give this member itself a new address, which neither its log nor its previous start had, it
 has moved, or is a copy. It then uses only the addresses in the settings, until its cluster has recorded the
@@ -29,7 +30,7 @@ from oarlock.runtime.replacement import is_lost_voter, replacement_of
 _log = logging.getLogger("oarlock.runtime")
 
 _GRACE_TIMEOUTS = 2
-"""Number of election timeouts for which a removed member stays connected."""
+"""Number of election timeouts for which a removed member stays connected, unless it is a lost voter."""
 
 
 def _given(member: Member, peers: Sequence[Member]) -> tuple[str, ...]:
