@@ -189,6 +189,8 @@ def read_everything(directory: Path) -> Counter[str]:
     for path in filter(Path.is_file, directory.rglob("*")):
         if path.name in ("LOCK", RESERVE_NAME) or path.suffix in (".tmp", ".part"):
             continue  # Nothing depends on their content.
+        if path.suffix == ".oarlock-deleted":
+            continue  # A member has deleted it, and it disappears once the scanner closes it.
         if path.suffix == ".log":
             counts["log records"] += read_segment(path)
         elif path.suffix == ".sums":
