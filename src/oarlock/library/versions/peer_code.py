@@ -43,7 +43,8 @@ class PeerCode:
         known: Whether the classes of a majority are known, and the other members have had time to answer.
         uniform: Whether, in addition, all accept the same calls, so that `check` need not be called.
         unsure: For each command whose validation may differ, the members that `probe` has to ask.
-        on_same_numbering: Called with a renumbered member once it has left, or encodes values like this one.
+        on_same_numbering: Called with a member that encoded values differently, once it has left or encodes
+            them like this member.
     """
 
     def __init__(
