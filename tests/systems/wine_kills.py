@@ -84,6 +84,46 @@ class Member:
         await self._logging
 
 
+class Scanner:
+    """The program that holds the members' files, as a virus scanner does."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.times_held = 0
+        self._process: asyncio.subprocess.Process | None = None
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        # The first program starts Wine's services, which keep its standard streams open.
+        first = await asyncio.create_subprocess_exec(
+            WINE_PYTHON, "-V", stdin=DEVNULL, stdout=DEVNULL, stderr=DEVNULL
+        )
+        await first.wait()
+        try:
+            await self._start()
+            yield
+        finally:
+            await self._stop()
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """Release all files. Linux lists a deleted file while it is held, and it can vanish at any time."""
+        await self._stop()
+        yield
+        await self._start()
+
+    async def _start(self) -> None:
+        self._process = await spawn("scanner.py", on_windows=True, cwd=self.root)
+        assert await self._process.stdout.readline(), "the scanner has not started"
+
+    async def _stop(self) -> None:
+        process, self._process = self._process, None
+        if process is not None:
+            output, errors = await process.communicate(b"\n")
+            assert process.returncode == 0, errors
+            self.times_held += int(output)
+
+
 class Trial:
     """Three members and the ledger of their writes."""
 
@@ -92,6 +132,7 @@ class Trial:
         self.cluster = "first"
         self.peers = ",".join(f"{name}=https://127.0.0.1:{ports.take()}" for name in NAMES)
         self.members: dict[str, Member] = {}
+        self.scanner = Scanner(root)
         self.log: list[str] = []
         self.random = Random(SEED or 0)
         self.attempted = 0
@@ -108,8 +149,10 @@ class Trial:
     async def kill(self, names: str) -> None:
         await asyncio.gather(*(self.members.pop(name).kill() for name in names))
 
-    def wipe(self, name: str) -> None:
-        shutil.rmtree(self.root / self.cluster / name)
+    async def wipe(self, names: str) -> None:
+        async with self.scanner.paused():
+            for name in names:
+                shutil.rmtree(self.root / self.cluster / name)
 
     async def stop(self) -> None:
         await asyncio.gather(*(member.stop() for member in self.members.values()))
@@ -150,24 +193,6 @@ class Trial:
         assert max(found) <= self.attempted
 
 
-@asynccontextmanager
-async def scanning(root: Path) -> AsyncIterator[None]:
-    # The first program starts Wine's services, which keep its standard streams open.
-    first = await asyncio.create_subprocess_exec(
-        WINE_PYTHON, "-V", stdin=DEVNULL, stdout=DEVNULL, stderr=DEVNULL
-    )
-    await first.wait()
-    scanner = await spawn("scanner.py", on_windows=True, cwd=root)
-    try:
-        await scanner.stdout.readline()
-        yield
-    finally:
-        output, errors = await scanner.communicate(b"\n")
-    assert scanner.returncode == 0, errors
-    assert int(output) > 100
-    print(f"the scanner has held a file {int(output)} times")
-
-
 def read_segment(path: Path) -> int:
     data, count = path.read_bytes(), 0
     salt, offset = decode_segment_header(data, path).salt, SEGMENT_HEADER_BYTES
@@ -189,8 +214,6 @@ def read_everything(directory: Path) -> Counter[str]:
     for path in filter(Path.is_file, directory.rglob("*")):
         if path.name in ("LOCK", RESERVE_NAME) or path.suffix in (".tmp", ".part"):
             continue  # Nothing depends on their content.
-        if path.suffix == ".oarlock-deleted":
-            continue  # A member has deleted it, and it disappears once the scanner closes it.
         if path.suffix == ".log":
             counts["log records"] += read_segment(path)
         elif path.suffix == ".sums":
@@ -224,20 +247,21 @@ async def lose_members(trial: Trial) -> None:
         await trial.write(10)
         await trial.compare()
     await trial.kill("a")
-    trial.wipe("a")
+    await trial.wipe("a")
     await trial.write(10)
     await trial.start("a")
     await trial.compare()
 
 
-def read_on_linux(trial: Trial) -> None:
-    counts = read_everything(trial.root)
-    assert counts["log records"]
-    assert counts["checksum records"]
-    print(f"Linux has read {dict(counts)}")
-    for name in NAMES:
-        oarlock.replay(machine := KINDS[trial.kind](), trial.root / trial.cluster / name)
-        trial.check(machine.intact())
+async def read_on_linux(trial: Trial) -> None:
+    async with trial.scanner.paused():
+        counts = read_everything(trial.root)
+        assert counts["log records"]
+        assert counts["checksum records"]
+        print(f"Linux has read {dict(counts)}")
+        for name in NAMES:
+            oarlock.replay(machine := KINDS[trial.kind](), trial.root / trial.cluster / name)
+            trial.check(machine.intact())
 
 
 CLUSTERS = [("objects", "abc"), ("tables", "ab"), ("tables", "abc"), ("objects", "ab")]
@@ -250,10 +274,10 @@ async def test_nothing_is_lost(tmp_path: Path, kind: str, windows: str) -> None:
     with closing(PortReservation()) as ports:
         trial = Trial(tmp_path, kind, windows, ports)
         try:
-            async with scanning(tmp_path):
+            async with trial.scanner.running():
                 await lose_members(trial)
                 await trial.stop()
-                read_on_linux(trial)
+                await read_on_linux(trial)
 
                 # Each data directory moves to the other system.
                 trial.windows = "".join(name for name in NAMES if name not in windows)
@@ -262,8 +286,7 @@ async def test_nothing_is_lost(tmp_path: Path, kind: str, windows: str) -> None:
                 await trial.compare()
 
                 await trial.kill(NAMES)
-                for name in "bc":
-                    trial.wipe(name)
+                await trial.wipe("bc")
                 trial.windows = windows
                 await trial.start("a", first="recover")
                 await trial.write(10)
@@ -276,12 +299,14 @@ async def test_nothing_is_lost(tmp_path: Path, kind: str, windows: str) -> None:
                 await trial.write(10)
                 await trial.compare()
                 await trial.stop()
-                read_on_linux(trial)
+                await read_on_linux(trial)
         except BaseException:
             print(*trial.log[-200:], sep="\n")
             raise
         finally:
             await trial.kill("".join(trial.members))
+    assert trial.scanner.times_held > 100
+    print(f"the scanner has held a file {trial.scanner.times_held} times")
     assert not [line for line in trial.log if "Traceback" in line]
     print(*(line for line in trial.log if re.search("WinError (5|32)|Errno 13|open in", line)), sep="\n")
     print(f"{kind}, {windows} on Windows: {KILLS} kills, and all {len(trial.acknowledged)} writes are kept")

@@ -1,7 +1,7 @@
 """Keeps opening the files below the current directory, as a virus scanner or an indexer does on Windows.
 
 It holds each file for a moment, and often in a way that keeps others from writing, renaming or deleting it.
-When its standard input ends, it prints how many files it has held.
+When its standard input ends, it releases all files, and prints how many it has held.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ def main() -> None:
         for handle in [handle for handle, until in held.items() if until < time.monotonic()]:
             _winapi.CloseHandle(handle)
             del held[handle]
+    for handle in held:
+        _winapi.CloseHandle(handle)
     print(count)
 
 
