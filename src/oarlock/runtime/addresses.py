@@ -2,9 +2,9 @@
 
 The transport connects to the members of the configuration in effect. While a change of the configuration is
 not committed, the previous members stay connected, too, because the change may be reverted. Removed members
-stay connected for two election timeouts, so that they learn of their removal. Only a lost voter is dropped as
-soon as its removal is committed. The transport also tries the addresses from the startup settings, which are
-the only addresses known to a member with an empty log.
+stay connected for two election timeouts, so that they learn of their removal. A lost voter is the exception:
+it is dropped as soon as its removal is committed. The transport also tries the addresses from the startup
+settings, which are the only addresses known to a member with an empty log.
 
 If the settings give this member itself a new address, which neither its log nor its previous start had, it
 has moved, or is a copy. It then uses only the addresses in the settings, until its cluster has recorded the
