@@ -87,10 +87,11 @@ class Member:
 class Scanner:
     """The program that holds the members' files, as a virus scanner does."""
 
+    _process: asyncio.subprocess.Process
+
     def __init__(self, root: Path) -> None:
         self.root = root
         self.times_held = 0
-        self._process: asyncio.subprocess.Process | None = None
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -99,29 +100,34 @@ class Scanner:
             WINE_PYTHON, "-V", stdin=DEVNULL, stdout=DEVNULL, stderr=DEVNULL
         )
         await first.wait()
+        self._process = await spawn("scanner.py", on_windows=True, cwd=self.root)
         try:
-            await self._start()
+            await self._answer()
+            self._toggle()
             yield
         finally:
-            await self._stop()
+            self._process.stdin.close()
+            async with asyncio.timeout(ANSWER_SECONDS):
+                _, errors = await self._process.communicate()
+            print(errors.decode(errors="replace"), end="")
+        assert self._process.returncode == 0
 
     @asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
-        """Release all files. Linux lists a deleted file while it is held, and it can vanish at any time."""
-        await self._stop()
+        """Release all files. Otherwise a deleted file that is still held could vanish while Linux uses it."""
+        self._toggle()
+        self.times_held += int(await self._answer())
         yield
-        await self._start()
+        self._toggle()
 
-    async def _start(self) -> None:
-        self._process = await spawn("scanner.py", on_windows=True, cwd=self.root)
-        assert await self._process.stdout.readline(), "the scanner has not started"
+    def _toggle(self) -> None:
+        self._process.stdin.write(b"\n")
 
-    async def _stop(self) -> None:
-        process, self._process = self._process, None
-        if process is not None:
-            output, errors = await process.communicate(b"\n")
-            assert process.returncode == 0, errors
-            self.times_held += int(output)
+    async def _answer(self) -> bytes:
+        async with asyncio.timeout(ANSWER_SECONDS):
+            line = await self._process.stdout.readline()
+        assert line, "the scanner has stopped by itself"
+        return line
 
 
 class Trial:
@@ -214,6 +220,7 @@ def read_everything(directory: Path) -> Counter[str]:
     for path in filter(Path.is_file, directory.rglob("*")):
         if path.name in ("LOCK", RESERVE_NAME) or path.suffix in (".tmp", ".part"):
             continue  # Nothing depends on their content.
+        assert path.suffix != ".oarlock-deleted", path
         if path.suffix == ".log":
             counts["log records"] += read_segment(path)
         elif path.suffix == ".sums":

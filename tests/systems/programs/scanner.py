@@ -1,7 +1,8 @@
 """Keeps opening the files below the current directory, as a virus scanner or an indexer does on Windows.
 
 It holds each file for a moment, and often in a way that keeps others from writing, renaming or deleting it.
-When its standard input ends, it releases all files, and prints how many it has held.
+A line of input starts it, and the next one pauses it: it releases all files, and prints how many it has held.
+It exits at the end of its input.
 """
 
 from __future__ import annotations
@@ -28,26 +29,33 @@ def modification_times() -> dict[str, int]:
     return found
 
 
-def main() -> None:
-    reader = threading.Thread(target=sys.stdin.read)
+def scan_until_input(known: dict[str, int]) -> int:
+    """Hold files until a line of input arrives, and return how many. `known` has their latest times."""
+    reader = threading.Thread(target=sys.stdin.readline)
     reader.start()
-    print("ready", flush=True)
-    known, held, count = {}, {}, 0
+    held, count = {}, 0
     while reader.is_alive():
-        before, known = known, modification_times()
-        for path, modified in known.items():
-            if before.get(path) != modified or random.random() < 0.05:
+        for path, modified in modification_times().items():
+            if known.get(path) != modified or random.random() < 0.05:
                 with suppress(OSError):
                     mode, access = random.choice(MODES), _winapi.GENERIC_READ
                     handle = _winapi.CreateFile(path, access, mode, 0, _winapi.OPEN_EXISTING, 0, 0)
                     held[handle], count = time.monotonic() + random.uniform(0, HOLD_SECONDS_MAX), count + 1
+            known[path] = modified
         time.sleep(0.05)
         for handle in [handle for handle, until in held.items() if until < time.monotonic()]:
             _winapi.CloseHandle(handle)
             del held[handle]
     for handle in held:
         _winapi.CloseHandle(handle)
-    print(count)
+    return count
+
+
+def main() -> None:
+    known: dict[str, int] = {}
+    print("ready", flush=True)
+    while sys.stdin.readline():
+        print(scan_until_input(known), flush=True)
 
 
 if __name__ == "__main__":
