@@ -9,6 +9,7 @@ import json
 import os
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import pairwise
@@ -28,6 +29,8 @@ COPIES = 4
 """A call counts as needing this many times its size, because memory that was freed earlier hides its use."""
 REPEATS = 4
 """How often a jump has to show again before it counts."""
+PAUSE_SECONDS = 1.0
+"""The first repeat follows at once, and the pause before each further one is longer by this much."""
 _BATCH_SECONDS, _BATCH_BYTES = 0.01, 2 * MIB
 """A measurement ends once its calls have taken this much CPU time, or have carried this much data."""
 
@@ -69,19 +72,21 @@ def jumps(smaller: int, before: Cost, after: Cost) -> set[str]:
 
 
 def search(
-    sizes: Sequence[int], cost_of: Callable[[int], Cost]
+    sizes: Sequence[int], cost_of: Callable[[int], Cost], sleep: Callable[[float], None]
 ) -> tuple[dict[int, Cost], dict[int, set[str]]]:
     """Return the cost of each size, and the sizes at which it jumps, with what jumps there.
 
-    A snapshot, a garbage collection or a busy machine can make any one measurement too high. So both sizes
-    of a step that looks like a jump are measured again, and their lowest costs count.
+    A snapshot, a garbage collection or a busy machine can make a measurement too high. So both sizes of a
+    step that looks like a jump are measured again, and their lowest costs count. There are pauses between the
+    repeats, because one such disturbance can last for dozens of measurements.
     """
     cost_of(sizes[0])  # The first call connects, and imports modules.
     costs = {size: cost_of(size) for size in sizes}
     for smaller, larger in pairwise(sizes):
-        for _ in range(REPEATS):
+        for repeat in range(REPEATS):
             if not jumps(smaller, costs[smaller], costs[larger]):
                 break
+            sleep(repeat * PAUSE_SECONDS)
             for size in (smaller, larger):
                 costs[size] = Cost(*map(min, costs[size], cost_of(size)))
     steps = {larger: jumps(smaller, costs[smaller], costs[larger]) for smaller, larger in pairwise(sizes)}
@@ -92,7 +97,7 @@ def main(groups: Sequence[str]) -> None:
     for group in groups:
         with tempfile.TemporaryDirectory(prefix="oarlock-cliffs-") as directory:
             for kind in GROUPS[group](Path(directory)):
-                costs, cliffs = search(kind.sizes, partial(measure, kind))
+                costs, cliffs = search(kind.sizes, partial(measure, kind), time.sleep)
                 steps = [[size, *cost, sorted(cliffs.get(size, ()))] for size, cost in costs.items()]
                 print(json.dumps([kind.name, steps]), flush=True)
 
