@@ -91,6 +91,14 @@ def test_a_damaged_leader_is_restarted_if_a_replacement_waits_for_its_snapshot(
     assert not failure_of(replace(plan, seed=seed))
 
 
+@pytest.mark.slow
+def test_a_halted_leader_is_restarted_if_the_only_other_voter_waits_for_its_snapshot() -> None:
+    (plan,) = plans_of([14300174])
+    assert plan.divergences
+    assert "lose_data" in [fault.kind for fault in plan.faults]
+    assert not failure_of(plan)
+
+
 def test_a_divergence_that_does_not_suit_the_workload_is_refused() -> None:
     for workload in ("sessions", "named"):
         with pytest.raises(UsageError, match="cannot have the divergence"):

@@ -12,6 +12,7 @@ from contextlib import AsyncExitStack, suppress
 
 from oarlock.errors import RequestError
 from oarlock.library.versions.code_rules import is_quorum
+from oarlock.raft.progress import ProgressState
 from oarlock.sim.checks.history import Recorder
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.plan import Divergence
@@ -101,13 +102,25 @@ class Divergences:
             return False
         return is_quorum(configuration, (each for each in configuration.ids if each != member.id))
 
+    def _voter_needs_snapshot_of(self, leader: SimMember) -> bool:
+        """Whether a running voter waits for a snapshot, so that it cannot repair the leader either."""
+        if leader.runtime is None:
+            return False
+        raft, running = leader.runtime.raft, {each.id for each in self._cluster.running()}
+        return any(
+            progress.state is ProgressState.SNAPSHOT and peer in running and raft.configuration.is_voter(peer)
+            for peer, progress in raft.progress.items()
+        )
+
     async def _await_repair(self, member: SimMember, process: DivergingMember) -> None:
         """Wait until a snapshot or a restart has replaced the damaged state."""
         unnoticed = waited = 0.0
         while process.divergence is not None and process.runtime is member.runtime:
             needs_replacement = any(each.lost for each in self._cluster.members.values())
-            is_leading = member is self._cluster.leader() and not process.is_halted
-            waited = waited + _POLL_SECONDS if needs_replacement and is_leading else 0.0
+            is_in_the_way = needs_replacement and member is self._cluster.leader()
+            if process.is_halted and not self._voter_needs_snapshot_of(member):
+                is_in_the_way = False  # A restart could hide a repair that is stuck.
+            waited = waited + _POLL_SECONDS if is_in_the_way else 0.0
             if not self._can_be_outvoted(member) or waited > _REPLACEMENT_SECONDS:
                 member.log("admin", "is restarted, because no majority is left to repair it")
                 member.kill()
