@@ -102,15 +102,17 @@ class Divergences:
             return False
         return is_quorum(configuration, (each for each in configuration.ids if each != member.id))
 
-    def _voter_needs_snapshot_of(self, leader: SimMember) -> bool:
-        """Whether a running voter waits for a snapshot, so that it cannot repair the leader either."""
+    def _all_voters_wait_for(self, leader: SimMember) -> bool:
+        """Whether all other running voters need a snapshot that nobody offers, so that none can repair it."""
         if leader.runtime is None:
             return False
         raft, running = leader.runtime.raft, {each.id for each in self._cluster.running()}
-        return any(
-            progress.state is ProgressState.SNAPSHOT and peer in running and raft.configuration.is_voter(peer)
+        waiting = [
+            progress.state is ProgressState.SNAPSHOT and progress.snapshot_transfer.offered is None
             for peer, progress in raft.progress.items()
-        )
+            if peer in running and raft.configuration.is_voter(peer)
+        ]
+        return bool(waiting) and all(waiting)
 
     async def _await_repair(self, member: SimMember, process: DivergingMember) -> None:
         """Wait until a snapshot or a restart has replaced the damaged state."""
@@ -118,7 +120,7 @@ class Divergences:
         while process.divergence is not None and process.runtime is member.runtime:
             needs_replacement = any(each.lost for each in self._cluster.members.values())
             is_in_the_way = needs_replacement and member is self._cluster.leader()
-            if process.is_halted and not self._voter_needs_snapshot_of(member):
+            if process.is_halted and not self._all_voters_wait_for(member):
                 is_in_the_way = False  # A restart could hide a repair that is stuck.
             waited = waited + _POLL_SECONDS if is_in_the_way else 0.0
             if not self._can_be_outvoted(member) or waited > _REPLACEMENT_SECONDS:
