@@ -102,8 +102,18 @@ class Divergences:
             return False
         return is_quorum(configuration, (each for each in configuration.ids if each != member.id))
 
+    def _blocks_replacement(self, member: SimMember, process: DivergingMember) -> bool:
+        """Whether this damaged member is a leader that may hold up the replacement of a lost member."""
+        needs_replacement = any(each.lost for each in self._cluster.members.values())
+        if not needs_replacement or member is not self._cluster.leader():
+            return False
+        if process.is_halted:
+            # While a voter can repair this member, a restart would hide a repair that is stuck.
+            return self._all_voters_wait_for(member)
+        return True
+
     def _all_voters_wait_for(self, leader: SimMember) -> bool:
-        """Whether all other running voters need a snapshot that nobody offers, so that none can repair it."""
+        """Whether all running voters but the leader need a snapshot that nobody offers."""
         if leader.runtime is None:
             return False
         raft, running = leader.runtime.raft, {each.id for each in self._cluster.running()}
@@ -118,11 +128,7 @@ class Divergences:
         """Wait until a snapshot or a restart has replaced the damaged state."""
         unnoticed = waited = 0.0
         while process.divergence is not None and process.runtime is member.runtime:
-            needs_replacement = any(each.lost for each in self._cluster.members.values())
-            is_in_the_way = needs_replacement and member is self._cluster.leader()
-            if process.is_halted and not self._all_voters_wait_for(member):
-                is_in_the_way = False  # A restart could hide a repair that is stuck.
-            waited = waited + _POLL_SECONDS if is_in_the_way else 0.0
+            waited = waited + _POLL_SECONDS if self._blocks_replacement(member, process) else 0.0
             if not self._can_be_outvoted(member) or waited > _REPLACEMENT_SECONDS:
                 member.log("admin", "is restarted, because no majority is left to repair it")
                 member.kill()
