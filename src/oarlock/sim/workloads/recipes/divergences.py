@@ -30,6 +30,7 @@ _REPLACEMENT_SECONDS = 10.0
 """How long a damaged leader waits for the replacement of another member, which has lost its data.
 
 The replacement may need a snapshot from the leader, but the simulator keeps a damaged state out of snapshots.
+A halted leader writes no snapshot either, so a voter that needs one cannot complete the quorum.
 """
 
 
