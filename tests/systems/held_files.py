@@ -31,6 +31,7 @@ from oarlock.sqlite.working_copy import WorkingCopy
 from oarlock.storage import DataDir, DiskSnapshots, DiskSpace, DiskStorage, RealFiles
 from oarlock.storage.archive import Archive, archived_files
 from oarlock.storage.segment import segment_number
+from tests.sleeping import replace_sleep
 
 SHARE_READ, SHARE_WRITE, SHARE_DELETE = 1, 2, 4
 
@@ -79,7 +80,7 @@ each_call = pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
 @each_call
 def test_a_call_waits_for_a_held_file(file: Path, call, monkeypatch: pytest.MonkeyPatch) -> None:
     handles = [hold(file, SHARE_READ)]
-    monkeypatch.setattr(time, "sleep", lambda _: handles and _winapi.CloseHandle(handles.pop()))
+    replace_sleep(monkeypatch, lambda _: handles and _winapi.CloseHandle(handles.pop()))
     call(file)
     assert not handles
 
@@ -94,13 +95,7 @@ def test_the_wait_is_bounded(file: Path, call, monkeypatch: pytest.MonkeyPatch) 
 
 @each_call
 async def test_the_event_loop_never_waits(file: Path, call, monkeypatch: pytest.MonkeyPatch) -> None:
-    sleep = time.sleep
-
-    def sleep_only_elsewhere(seconds: float) -> None:
-        assert threading.current_thread() is not threading.main_thread(), "it has slept"
-        sleep(seconds)
-
-    monkeypatch.setattr(time, "sleep", sleep_only_elsewhere)
+    replace_sleep(monkeypatch, lambda _: pytest.fail("it has slept"))
     with held(file), pytest.raises(FileHeld):
         call(file)
 
@@ -193,7 +188,7 @@ async def test_appends_go_on_while_an_old_segment_is_held(tmp_path: Path) -> Non
 @pytest.fixture
 def archive(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Archive:
     """An archive for which nobody may wait, because the log's writer needs its lock, too."""
-    monkeypatch.setattr(time, "sleep", lambda _: pytest.fail("it has slept"))
+    replace_sleep(monkeypatch, lambda _: pytest.fail("it has slept"))
     return Archive(RealFiles(), tmp_path, 1, seconds=3600, bytes_max=1 << 20, date=time.time)
 
 
