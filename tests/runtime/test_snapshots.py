@@ -31,6 +31,7 @@ from tests.runtime.cluster import (
     at_once,
 )
 from tests.runtime.virtual_time import until
+from tests.sleeping import replace_sleep
 
 SOON = SnapshotPolicy(entries=20, ratio=0.0, trailing_entries=5, retry_after=0.2)
 
@@ -369,7 +370,7 @@ def test_bulk_work_pauses_for_as_long_as_it_kept_the_processor_busy() -> None:
 
 def test_bulk_work_pauses_for_as_long_as_it_waited_for_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
-    monkeypatch.setattr(time, "sleep", pauses.append)
+    replace_sleep(monkeypatch, pauses.append)
     moments = iter((1.0, 1.08))
     with throttled(lambda: next(moments)):
         pass
@@ -378,7 +379,7 @@ def test_bulk_work_pauses_for_as_long_as_it_waited_for_the_disk(monkeypatch: pyt
 
 def test_bulk_work_does_not_pause_on_virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
-    monkeypatch.setattr(time, "sleep", pauses.append)
+    replace_sleep(monkeypatch, pauses.append)
     with throttled(lambda: 1.0):
         sum(range(100_000))
     assert pauses == [0.0]
@@ -673,7 +674,7 @@ async def test_a_majority_never_writes_snapshots_at_the_same_time() -> None:
 
 def test_a_loading_thread_gets_all_bytes_and_rests_whenever_it_has_been_busy(monkeypatch) -> None:
     rests, busy = [], [0.0]
-    monkeypatch.setattr(time, "sleep", rests.append)
+    replace_sleep(monkeypatch, rests.append)
     monkeypatch.setattr(time, "thread_time", lambda: busy[0])
     chunks = [bytes(range(256)) * 1000, b"", b"end"]
     assert b"".join(with_rests(chunks)) == b"".join(chunks)
