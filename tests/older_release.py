@@ -14,6 +14,7 @@ from oarlock.host.unix import fcntl
 from tests import tiers
 from tests.settings import NIGHTLY, RELEASE
 
+RELEASE_0_10 = "4292c74d"
 RELEASE_0_9 = "7b6d7568"
 RELEASE_0_8 = "58725c99"
 RELEASE_0_7 = "402712c4"
@@ -27,6 +28,7 @@ PEER_RELEASES = (
     pytest.param(RELEASE_0_7, id="0.7"),
     pytest.param(RELEASE_0_8, id="0.8"),
     pytest.param(RELEASE_0_9, id="0.9"),
+    pytest.param(RELEASE_0_10, id="0.10"),
 )
 """The releases whose members work with today's, as parameters of a test or a fixture."""
 MIXED_RELEASES = PEER_RELEASES if RELEASE or NIGHTLY else (PEER_RELEASES[0], PEER_RELEASES[-1])
