@@ -1,4 +1,4 @@
-"""Earlier releases, taken from the repository's history, for tests with members of several releases."""
+"""Earlier releases, taken from the repository's history, as peers and as writers of old data."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import pytest
 
 from oarlock.host.unix import fcntl
 from tests import tiers
-from tests.settings import NIGHTLY, RELEASE
 
 RELEASE_0_10 = "4292c74d"
 RELEASE_0_9 = "7b6d7568"
@@ -21,23 +20,13 @@ RELEASE_0_7 = "402712c4"
 RELEASE_0_6 = "78ec0932"
 RELEASE_0_5 = "f21fb9fb"
 RELEASE_0_4 = "5949400d"
-PEER_RELEASES = (
-    pytest.param(RELEASE_0_4, id="0.4"),
-    pytest.param(RELEASE_0_5, id="0.5"),
-    pytest.param(RELEASE_0_6, id="0.6"),
-    pytest.param(RELEASE_0_7, id="0.7"),
-    pytest.param(RELEASE_0_8, id="0.8"),
-    pytest.param(RELEASE_0_9, id="0.9"),
-    pytest.param(RELEASE_0_10, id="0.10"),
-)
-"""The releases whose members work with today's, as parameters of a test or a fixture."""
-MIXED_RELEASES = PEER_RELEASES if RELEASE or NIGHTLY else (PEER_RELEASES[0], PEER_RELEASES[-1])
-"""Those that this run tries in mixed clusters. The oldest and the previous one keep CI from growing."""
 RELEASE_0_3 = "10075acc"
-"""Its clients work with today's members, but its members are refused."""
 RELEASE_0_2 = "550fb64b"
 BUILDS_OF_0_1 = ("bd32c9a", "b0107f85")
 """The data of all releases still opens."""
+PEER_RELEASES = (pytest.param(RELEASE_0_10, id="0.10"),)
+"""The release whose members, clients and workers work with today's, as a parameter of a test or a fixture."""
+MIXED_RELEASES = PEER_RELEASES
 _ROOT = Path(__file__).parents[1]
 
 

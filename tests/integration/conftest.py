@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 import pytest
 
 from oarlock.server.processes import ProcessCluster
-from tests.older_release import MIXED_RELEASES, environment_of
+from tests.older_release import PEER_RELEASES, environment_of
 
 UNSYNCED = ("--unsafe-no-fsync",)
 """A flag of Oarlock and etcd, for tests that do not depend on the disk, which may be busy."""
@@ -18,7 +18,7 @@ TIME_ENOUGH = "--command-timeout=60s"
 """A long timeout for etcdctl. As an environment variable, it would make `move-leader` fail."""
 
 
-@pytest.fixture(params=MIXED_RELEASES)
+@pytest.fixture(params=PEER_RELEASES)
 def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
     """The environment variables with which `oarlock` is an earlier release that works with today's."""
     return environment_of(request.param, tmp_path_factory)

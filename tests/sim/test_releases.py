@@ -18,7 +18,7 @@ from oarlock.sim.engine.event_log import EventLog
 from oarlock.sim.engine.faults import _LAST_RECORD_BELOW
 from oarlock.sim.plan import Plan, draw
 from oarlock.sim.simulation import Simulation
-from tests.older_release import MIXED_RELEASES, extract
+from tests.older_release import PEER_RELEASES, extract
 from tests.settings import scaled, seed_or
 from tests.sim.releases.member import MixedMember
 from tests.sim.releases.package import before, install, uninstall
@@ -32,7 +32,7 @@ SEEDS = scaled(1, nightly=20)
 """Number of seeds for each state machine."""
 
 
-@pytest.fixture(scope="module", params=MIXED_RELEASES)
+@pytest.fixture(scope="module", params=PEER_RELEASES)
 def earlier(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     """Make an earlier release importable."""
     directory = tmp_path_factory.mktemp("release")

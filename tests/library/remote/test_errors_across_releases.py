@@ -18,7 +18,7 @@ from oarlock.library.remote.json_calls import call_with_json
 from oarlock.server.processes import HOST, PortReservation
 from tests.library.remote import exception_samples
 from tests.library.remote.exception_samples import COMMANDS, RESULT_BYTES, Archive
-from tests.older_release import MIXED_RELEASES, RELEASE_0_3, environment_of
+from tests.older_release import PEER_RELEASES, RELEASE_0_3, environment_of
 from tests.polling import PATIENCE
 
 pytestmark = [pytest.mark.peers, pytest.mark.processes]
@@ -27,7 +27,7 @@ TODAY: dict[str, str] = {}
 PROGRAM = (sys.executable, "-P", exception_samples.__file__)
 
 
-@pytest.fixture(params=[pytest.param(RELEASE_0_3, id="0.3"), *MIXED_RELEASES])
+@pytest.fixture(params=[pytest.param(RELEASE_0_3, id="0.3"), *PEER_RELEASES])
 def commit(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -78,7 +78,7 @@ def test_every_exception_keeps_its_class_in_both_directions(commit: str, older: 
     ("commit", "older_side"),
     [
         (RELEASE_0_3, "client"),
-        *product([release.values[0] for release in MIXED_RELEASES], ("client", "member")),
+        *product([release.values[0] for release in PEER_RELEASES], ("client", "member")),
     ],
 )
 def test_commands_that_are_refused_for_their_large_results_are_retried(
@@ -89,7 +89,7 @@ def test_commands_that_are_refused_for_their_large_results_are_retried(
         assert int(run(client, "client", url)) == COMMANDS * RESULT_BYTES
 
 
-@pytest.mark.parametrize("commit", MIXED_RELEASES)
+@pytest.mark.parametrize("commit", PEER_RELEASES)
 async def test_the_errors_of_an_older_member_get_their_codes(older: dict[str, str]) -> None:
     class Newer(Archive):
         @oarlock.query
