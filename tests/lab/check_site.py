@@ -26,7 +26,6 @@ from oarlock.lab.rules import RULES
 from tests.lab.browser.reader import OVERLAPS, launch, link, members, turn, violations
 from tests.lab.exercises.solutions import COUNTS_OLD_TERMS, RIGHT, WRONG, file_with
 from tests.lab.storms import storm
-from tests.lab.test_release_0_1 import RELEASED
 
 PREFIX = "/some/sub-path/lab/"
 DESKTOP, PHONE = {"width": 1280, "height": 900}, {"width": 390, "height": 844}
@@ -146,11 +145,6 @@ class Checks:
             page.evaluate("dispatchEvent(new Event('resize'))")
             self._inspect(page, "free-play", screen, thorough=True)
         self._check_sharing(page)
-        for fragment, shown in RELEASED["links"].items():  # compat-api: 0.1
-            page.goto(self._url + fragment)
-            expect(page.locator("#clock")).to_have_text(f"{fragment.rpartition('=')[2]} s")
-            drawn = "; ".join(members(page)).replace(", not in the cluster", "")
-            self._expect(drawn == shown, f"{fragment} shows another moment than in 0.1")
         runs = [(scene.commands, scene.until, scene.seed) for each in LESSONS for scene in each.scenes]
         runs += [((*each.commands, (0, f"without {name}")), each.until, 1) for name, each in EXAMPLES.items()]
         runs += [(storm(seed, 10), 10, seed) for seed in range(5)]  # after the rules have been restored

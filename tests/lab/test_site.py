@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from oarlock.cli import run as oarlock
 from oarlock.lab.site import Site
 from tests.polling import insist
 
@@ -53,15 +54,9 @@ async def test_the_page_and_its_runs_are_served(site: Site) -> None:
     assert json.loads(run)["commands"] == [[0, "cluster 3"]]
 
 
-async def test_the_routes_of_0_1_are_served(site: Site) -> None:
-    contents = json.loads((await ask(site, "GET", "/contents"))[1])
-    assert (len(contents["lessons"]), contents["lessons"][2]) == (16, "A split vote")
-    assert contents["rules"][0]["example"]["commands"]
-    run = json.loads((await ask(site, "POST", "/advance", '{"lesson": 3}'))[1])
-    assert (run["commands"][0], run["lesson"]["number"]) == ([0, "cluster 4"], 3)
-    assert run["captions"]
-    assert "cluster 4" in (await ask(site, "POST", "/save", '{"lesson": 3}'))[1]
-    assert (await ask(site, "POST", "/advance", '{"lesson": 17}'))[0] == 400
+def test_an_unknown_lesson_is_rejected_with_the_names_of_all(capfd: pytest.CaptureFixture[str]) -> None:
+    assert oarlock(["lab", "--no-browser", "--lesson", "17"]) == 2
+    assert "there is no lesson '17'; there are: why, election, " in capfd.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from oarlock.lab.advance import advance
 from oarlock.lab.examples import EXAMPLES
 from oarlock.lab.exercises.report import for_page
 from oarlock.lab.export import render_page
-from oarlock.lab.lessons import CHAPTERS, LESSONS, NUMBERED, Scene
+from oarlock.lab.lessons import CHAPTERS, LESSONS, Scene
 from oarlock.lab.rules import RULES
 from oarlock.lab.run import Run
 
@@ -37,7 +37,7 @@ class _Request(msgspec.Struct):
     seed: int = 1
     since: float | None = None
     code_since: float | None = None
-    lesson: str | int = ""
+    lesson: str = ""
 
 
 def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
@@ -50,9 +50,6 @@ def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
         return "application/json", encode(_contents())
     if path == "/exercises.json":
         return "application/json", for_page()
-    if path == "/contents":  # compat-api: 0.1
-        titles = [lesson.title for lesson in NUMBERED]
-        return "application/json", encode({"lessons": titles, "rules": _contents()["rules"]})
     with _LOCK:
         if path.startswith("/lessons/"):
             return "application/json", encode(_lesson(path.removeprefix("/lessons/").removesuffix(".json")))
@@ -60,10 +57,6 @@ def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
             request = msgspec.json.decode(body, type=_Request)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise UsageError(f"invalid request for a run: {error}") from None
-        if request.lesson and isinstance(request.lesson, int):  # compat-api: 0.1
-            run = _numbered_lesson(request.lesson, request)
-            saves = path == "/save"
-            return ("text/html", render_page(run).encode()) if saves else ("application/json", encode(run))
         arguments = request.commands, request.until, request.seed
         if path != "/save":
             return "application/json", encode(advance(*arguments, request.since, request.code_since))
@@ -79,7 +72,6 @@ def _contents() -> dict[str, Any]:
             {"title": title, "lessons": [_fields(lesson, "name", "title") for lesson in lessons]}
             for title, lessons in CHAPTERS.items()
         ],
-        "numbered": [lesson.name for lesson in NUMBERED],
         "rules": [
             {**_fields(rule, "name", "sentence", "section", "promise"), "example": EXAMPLES[rule.name]}
             for rule in RULES.values()
@@ -103,17 +95,6 @@ def _lesson(name: str) -> dict[str, Any]:
             return {**about, "known": known, "scenes": scenes}
         known += reveals
     raise UsageError(f"there is no lesson {name[:40]!r}; there are: {', '.join(e.name for e in LESSONS)}")
-
-
-def _numbered_lesson(number: int, request: _Request) -> Run:
-    """Return the first scene of a lesson with its captions, for a request in the format of 0.1."""
-    if not 0 < number <= len(NUMBERED):
-        raise UsageError(f"there is no lesson {number}: they are numbered from 1 to {len(NUMBERED)}")
-    lesson = NUMBERED[number - 1]
-    scene = lesson.scenes[0]
-    run = advance(scene.commands, max(request.until, scene.until), scene.seed, request.since)
-    captions = [(step.time, step.text.replace("*", ""), step.marks.split()) for step in scene.steps]
-    return {**run, "captions": captions, "lesson": {"number": number, **_fields(lesson, "title", "differs")}}
 
 
 def _scene(scene: Scene, *, with_code: bool) -> dict[str, Any]:

@@ -38,7 +38,6 @@ class Site(LocalSite):
         pages: dict[str, Handler] = {
             "/contents.json": _compute,
             "/exercises.json": _compute,
-            "/contents": _compute,  # compat-api: 0.1
             "/advance": _play,
             "/save": _play,
             **{f"/{name}": file_handler(name, content) for name, content in files.items()},

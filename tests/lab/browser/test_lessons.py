@@ -1,18 +1,15 @@
-"""Lessons as a learner goes through them: on a phone, by keyboard alone, and from a link of 0.1."""
+"""Lessons as a learner goes through them: on a phone, and by keyboard alone."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, expect
 
-from oarlock.lab.export import write_page
 from oarlock.lab.lessons import Lesson, Step, basics, safety
 from tests.lab.browser.conftest import Pages
-from tests.lab.browser.reader import go, label_of, leader, members, turn
-from tests.lab.test_release_0_1 import RELEASED
+from tests.lab.browser.reader import label_of, turn
 
 pytestmark = pytest.mark.peers
 
@@ -63,16 +60,3 @@ def test_a_prediction_is_judged_and_the_code_is_shown(lab: str, open_page: Pages
     page.get_by_role("button", name="restart").click()
     page.get_by_role("button", name="Back to the lesson").click()
     expect(page.locator("#step")).to_contain_text("4 of")
-
-
-def test_links_and_runs_of_0_1_open(lab: str, open_page: Pages, tmp_path: Path) -> None:
-    page = open_page(lab)
-    for fragment in [each for each in RELEASED["links"] if not each.startswith("#lesson=1")][-3:]:
-        page.goto(lab + fragment)
-        expect(page.locator("#clock")).to_have_text(f"{fragment.rpartition('=')[2]} s")
-        assert "; ".join(members(page)) == RELEASED["links"][fragment]
-    write_page(RELEASED["run"], tmp_path / "run.html")
-    page.goto((tmp_path / "run.html").as_uri())
-    page.wait_for_selector("#ring .member")
-    go(page, 0.3)
-    assert leader(page) == "n1"

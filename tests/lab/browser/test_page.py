@@ -15,7 +15,6 @@ from oarlock.lab.run import State, state_at
 from tests.lab.browser.conftest import Pages
 from tests.lab.browser.reader import go, leader, link, members, violations
 from tests.lab.storms import storm
-from tests.lab.test_release_0_1 import ring
 from tests.settings import scaled
 
 pytestmark = pytest.mark.peers
@@ -136,6 +135,19 @@ def as_json(state: State) -> dict[str, Any]:
         "links": sorted([f"{one}-{other}", link] for (one, other), link in state.links.items()),
         "flying": list(state.in_flight),
     }
+
+
+def ring(state: State) -> list[str]:
+    """Return the accessible names that the page gives the members."""
+    names = []
+    for member, fields in sorted(state.members.items()):
+        learns = member in fields["learners"] and fields["role"] == "follower"
+        role = "learner" if learns else fields["role"]
+        last = max(state.logs[member], default=fields["base"])
+        names.append(
+            f"n{member}, {role} in term {fields['term']}, log to {last}, committed {fields['commit']}"
+        )
+    return names
 
 
 def test_the_ring_shows_each_member_as_it_is(lab: str, open_page: Pages) -> None:

@@ -136,11 +136,10 @@ async def _show_failures(port: int, browser: bool, report: bytes) -> None:
 
 
 def _lesson_fragment(lesson: str) -> str:
-    from oarlock.lab.lessons import LESSONS, NUMBERED
+    from oarlock.lab.lessons import LESSONS
 
     names = [each.name for each in LESSONS]
-    numbers = [str(number + 1) for number in range(len(NUMBERED))]  # compat-api: 0.1
-    if lesson not in names + numbers:
+    if lesson not in names:
         raise UsageError(f"there is no lesson {lesson!r}; there are: {', '.join(names)}")
     return f"#lesson={lesson}"
 

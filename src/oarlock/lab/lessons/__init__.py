@@ -5,7 +5,7 @@ from __future__ import annotations
 from oarlock.lab.lessons import basics, operations, safety
 from oarlock.lab.lessons.lesson import Lesson, Scene, Step
 
-__all__ = ["CHAPTERS", "LESSONS", "NUMBERED", "Lesson", "Scene", "Step"]
+__all__ = ["CHAPTERS", "LESSONS", "Lesson", "Scene", "Step"]
 
 CHAPTERS = {
     "The basics": (basics.WHY, basics.ELECTION, basics.REPLICATION, basics.SPLIT_VOTE, basics.PARTITION),
@@ -29,23 +29,3 @@ CHAPTERS = {
 
 LESSONS = tuple(lesson for lessons in CHAPTERS.values() for lesson in lessons)
 """All lessons, in reading order."""
-
-NUMBERED = (  # compat-api: 0.1
-    basics.ELECTION,
-    basics.REPLICATION,
-    basics.SPLIT_VOTE,
-    safety.WHO_MAY_WIN,
-    safety.REPAIR,
-    safety.OLD_TERMS,
-    basics.PARTITION,
-    operations.READS,
-    operations.PRE_VOTE,
-    operations.NEW_MEMBER,
-    operations.JOINT_CONSENSUS,
-    operations.SNAPSHOTS,
-    operations.TRANSFER,
-    safety.DURABILITY,
-    safety.NO_MAJORITY,
-    safety.CHALLENGE,
-)
-"""The lessons in the order of release 0.1, whose links identify a lesson by its number (from 1)."""

@@ -181,23 +181,17 @@ class Lab {
 
   // ---- Lessons
 
-  async openLesson({ lesson, step, time }) {
-    const numbered = /^\d+$/.test(lesson); // compat-api: 0.1
-    const name = numbered ? this.numbered[lesson - 1] : lesson;
-    if (!this.lessons.some((each) => each.name === name)) {
+  async openLesson({ lesson, step = 0, time }) {
+    if (!this.lessons.some(({ name }) => name === lesson)) {
       if (!this.run) await this.openLesson({ lesson: this.lessons[0].name });
       this.notify(`There is no lesson “${lesson}”. Choose one from the list.`);
       return;
     }
-    const data = await this.load(() => fetchLesson(name), "Loading the lesson…");
+    const data = await this.load(() => fetchLesson(lesson), "Loading the lesson…");
     if (!data) return;
     this.showExercises(false);
     this.lesson = new Lesson(data);
-    this.everything ||= numbered && time !== undefined;
-    const { steps } = this.lesson;
-    const position = step ?? (time === undefined ? 0 : this.lesson.positionAt(steps[0].run, time));
-    this.goToStep(Math.min(Math.floor(position), steps.length - 1), time);
-    if (time > this.run.end) await this.branch(this.run.data.commands, time);
+    this.goToStep(Math.min(Math.floor(step), this.lesson.steps.length - 1), time);
   }
 
   goToStep(position, time) {
@@ -578,8 +572,8 @@ function startSaved(lab, saved) {
 async function start(lab) {
   const contents = await lab.attempt(fetchContents);
   if (!contents) return;
-  const { chapters, numbered, rules } = contents;
-  Object.assign(lab, { lessons: chapters.flatMap(({ lessons }) => lessons), numbered, rules });
+  const { chapters, rules } = contents;
+  Object.assign(lab, { lessons: chapters.flatMap(({ lessons }) => lessons), rules });
   lab.view.canChange = true;
   const group = (label, options) => html("optgroup", { label }, ...options.map(([value, text]) => html("option", { value }, text)));
   $("lesson").append(
