@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import os
 import re
 import subprocess
 import sys
@@ -57,6 +58,7 @@ class Trio:
                 self._processes[name] = subprocess.Popen(
                     [sys.executable, "program.py", name],
                     cwd=self._directory,
+                    env=os.environ | {"SECRET": "the secret of this benchmark"},
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
                     stderr=log,

@@ -1,9 +1,9 @@
 """A scheduler that is deployed on three machines and runs its jobs on the leader.
 
-Start it on each machine, with that machine's name::
+Start it on each machine, with that machine's name and the same secret, from `openssl rand -hex 32`::
 
     PEERS=a=http://10.0.0.1:7001,b=http://10.0.0.2:7001,c=http://10.0.0.3:7001
-    python scheduler.py a $PEERS
+    SECRET=… python scheduler.py a $PEERS
 
 If the leader fails, its successor continues with the next job that is due. No job runs while two of the three
 machines are down.
@@ -11,6 +11,7 @@ machines are down.
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 
@@ -34,7 +35,8 @@ def work(job: str, token: int) -> None:
 
 def main(name: str, peers: str) -> None:
     started = Dict[str, float]()  # the last start time of each job, replicated
-    replica = Replica(started, name=name, data_dir=f"scheduler-{name}", initial_cluster=peers)
+    secret = os.environ["SECRET"]
+    replica = Replica(started, name=name, data_dir=f"scheduler-{name}", initial_cluster=peers, secret=secret)
 
     def schedule(leading: ReplicaLeadership) -> None:
         """Start the jobs that are due, until this member loses leadership."""

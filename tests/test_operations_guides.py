@@ -61,6 +61,7 @@ async def test_a_member_in_a_program_has_probes_and_metrics(
         url = f"http://{HOST}:{ports.take()}"
         peers = {"a": f"http://{HOST}:{ports.take()}"}
         names = {"Replica": oarlock.Replica, "Inventory": Dict[str, int], "peers": peers}
+        names["secret"] = "the secret of the guide to health"
         exec(monitored.replace("monitor=7201", f"monitor={url!r}"), names)
         async with names["replica"]:
             exec(registered, names)

@@ -10,8 +10,9 @@ It needs FastAPI, uvicorn and SQLAlchemy. Start three servers, each in its own t
 
 Then try the requests at http://127.0.0.1:8001/docs, and watch `curl -N 127.0.0.1:8002/feed`.
 
-`SECRET` keeps others out of the cluster, and `PAY_SECONDS` is the time to pay an order. With uvicorn's
-`--workers`, the workers of a server share its member. The service does not authenticate its customers.
+On other addresses than loopback, all servers need the same `SECRET`, from `openssl rand -hex 32`.
+`PAY_SECONDS` is the time to pay an order. With uvicorn's `--workers`, the workers of a server share its
+member. The service does not authenticate its customers.
 """
 
 import asyncio

@@ -182,6 +182,7 @@ async def test_the_member_in_the_guide_to_backups_writes_one(
     [program] = blocks(ROOT / "docs/guide/backup.md", "python")
     with contextlib.closing(PortReservation()) as ports:
         names = {"oarlock": oarlock, "Shop": Counter[str], "peers": f"a=http://{HOST}:{ports.take()}"}
+        names["secret"] = "the secret of the guide to backups"
         exec(re.sub(r's3://[^"]*', "backups", program), names)
         async with names["replica"] as replica:
             await replica.within(PATIENCE).submit(Counter.add, "visits")

@@ -445,7 +445,7 @@ async def test_a_member_for_users_of_pysyncobj_adds_itself_and_hears_of_the_lead
 
     heard: list[tuple[bool, str, int]] = []
     _, program, *_, fourth, _ = examples("guide/library/from-pysyncobj")
-    reader.define(program.partition("with Replica(")[0])
+    reader.define(program.partition("name, secret =")[0])
     patient = partial(oarlock.sync.Replica, request_timeout=PATIENCE, election_timeout=30)
     reader.names.update(Replica=patient, on_state_changed=on_state_changed)
     monkeypatch.setenv("SECRET", SECRET)

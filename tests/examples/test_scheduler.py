@@ -37,7 +37,7 @@ class Machines:
         for given, quick in (
             ("60,", "0.1,"),
             ("sleep(1)", "sleep(0.05)"),
-            ("=peers)", f"=peers, request_timeout={min(OUTAGE / 2, 5.0)})"),
+            ("=secret)", f"=secret, request_timeout={min(OUTAGE / 2, 5.0)})"),
         ):
             assert given in program
             program = program.replace(given, quick)
@@ -51,6 +51,7 @@ class Machines:
             self.processes[name] = subprocess.Popen(
                 [sys.executable, "scheduler.py", name, self.peers],
                 cwd=self.directory,
+                env=os.environ | {"SECRET": "the secret of the scheduler"},
                 stdout=output,
                 stderr=subprocess.STDOUT,
             )

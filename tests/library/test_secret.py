@@ -378,15 +378,3 @@ def test_only_a_secret_or_a_trusted_authority_authenticates_peers(
     options: dict[str, Any], expected: bool
 ) -> None:
     assert oarlock.Replica(Book(), **ALONE, **options)._access._assembly.authenticates_peers is expected
-
-
-@pytest.mark.parametrize(
-    ("host", "secret", "count"), [("a.invalid", None, 1), ("a.invalid", OLD, 0), ("127.0.0.1", None, 0)]
-)
-async def test_a_member_warns_once_if_it_talks_in_the_clear_beyond_loopback(
-    port: int, caplog: pytest.LogCaptureFixture, host: str, secret: str | None, count: int
-) -> None:
-    options = {**ALONE, "initial_cluster": f"a=http://{host}:{port}", "listen": f"http://127.0.0.1:{port}"}
-    async with oarlock.Replica(Book(), **options, secret=secret, token="looks like a password") as replica:
-        await replica.submit(Book.write, "one")
-    assert ["token=" in line for line in warnings_in(caplog) if "in the clear" in line] == [True] * count

@@ -38,6 +38,11 @@ class Wording(msgspec.Struct, frozen=True):
         "use an https URL, and require a token with token_file=…, or client certificates with "
         "serve_tls=Certificates(trusted_ca_file=…)"
     )
+    how_to_authenticate_peers: str = (
+        "create a secret with `openssl rand -hex 32 > secret.txt`, and give every member "
+        'secret=Path("secret.txt").read_bytes(), or else use https URLs and tls=… with a trusted_ca_file'
+    )
+    skip_authentication_setting: str = "unsafe_skip_peer_authentication=True"
     if_directory_in_use: str = "to let several processes use one member, " + (
         INSTEAD_OF_SHARED if fcntl is None else "give each of them shared=True"
     )
@@ -58,7 +63,18 @@ READY_MEMBER = Wording(
     how_to_query_all="run `oarlock replica status --config admin.toml`, which asks all members",
     how_to_log_in="connect with client.toml",
     how_to_secure_port="use an https URL",
+    how_to_authenticate_peers=(
+        "use https for `listen` and the peer URLs in the members' files, as `oarlock replica init` does"
+    ),
+    skip_authentication_setting="--unsafe-skip-peer-authentication",
     if_directory_in_use="does the member run already?",
+)
+TIE_BREAKER = Wording(
+    how_to_authenticate_peers=(
+        "create a secret with `openssl rand -hex 32 > secret.txt`, give it to the other members, and pass "
+        "--secret-file secret.txt"
+    ),
+    skip_authentication_setting="--unsafe-skip-peer-authentication",
 )
 _current = GENERAL
 

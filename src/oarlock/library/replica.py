@@ -122,7 +122,10 @@ class Replica(ClusterHandle[M]):
             all traffic between them, also at http URLs, but does not protect `serve` or `monitor`. To rotate
             it, pass a list: this member proves that it has the first secret, and accepts any of them.
         tls: The certificates for https URLs, instead of a `secret`. With a `trusted_ca_file`, the members
-            verify each other. With neither, anyone who can connect to the port can pose as a member.
+            verify each other. A member that listens beyond loopback needs either that or a `secret`.
+        unsafe_skip_peer_authentication: Listen beyond loopback with neither. Anyone who can connect to the
+            port can then read and change all data. This is for a service mesh that authenticates the members,
+            and for a running cluster that has yet to get its secret. It does not let members add themselves.
 
         election_timeout: Seconds without a leader before a member starts an election. The election timeout
             should be at least ten times the network round trip plus the fsync latency. By default, it is
@@ -174,7 +177,8 @@ class Replica(ClusterHandle[M]):
         token, unsafe_skip_founding_check: Legacy names of `cluster_token` and `unsafe_skip_bootstrap_check`.
 
     Raises:
-        UsageError: An argument is invalid.
+        UsageError: An argument is invalid, or the member would listen beyond loopback without authenticating
+            its peers.
     """
 
     _access: MemberAccess
@@ -216,6 +220,7 @@ class Replica(ClusterHandle[M]):
         bootstrap_expect: int | None = None,
         build: str | None = None,
         backups: Backups | None = None,
+        unsafe_skip_peer_authentication: bool = False,
     ) -> None:
         limits = limits or RuntimeLimits()
         if request_timeout is None:
@@ -270,6 +275,8 @@ class Replica(ClusterHandle[M]):
             backups=_checked_backups(backups, data_dir),
             serving=ServeSettings.of(serve, origin.peer_url, tls, serve_tls, token_file, admin_token_file),
         )
+        if not unsafe_skip_peer_authentication:
+            assembly.require_peer_authentication()
         super().__init__(self._create_access(assembly, shared), machine, request_timeout)
         mark_used(machine)
 

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from typing import Any, cast
 
+from oarlock.host.advice import TIE_BREAKER, worded_for
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.replica import Replica
 from oarlock.node.process import run_process, supervise
@@ -15,6 +16,7 @@ from oarlock.runtime.runtime import Runtime
 _log = logging.getLogger("oarlock.library")
 
 
+@worded_for(TIE_BREAKER)
 def run(machine: str | None, log_level: str, **arguments: Any) -> int:
     """Run a tie-breaker until it stops: see `run_process`. The other arguments are those of `Replica`."""
     state = None if machine is None else instantiate(load_machine(machine))

@@ -95,6 +95,7 @@ class Replica(ClusterHandle[M]):
         bootstrap_expect: int | None = None,
         build: str | None = None,
         backups: Backups | None = None,
+        unsafe_skip_peer_authentication: bool = False,
     ) -> None:
         self._replica = AsyncReplica(
             machine,
@@ -106,6 +107,7 @@ class Replica(ClusterHandle[M]):
             listen=listen,
             secret=secret,
             tls=tls,
+            unsafe_skip_peer_authentication=unsafe_skip_peer_authentication,
             token=token,
             election_timeout=election_timeout,
             heartbeat_interval=heartbeat_interval,

@@ -98,6 +98,13 @@ def _explain_start(path: Path, host: str) -> None:
     click.echo(f"{how}: oarlock replica serve --config {path}")
 
 
+skip_authentication_option = click.option(
+    "--unsafe-skip-peer-authentication",
+    is_flag=True,
+    help="Let anyone who can connect to the peer port read and change all data, also beyond loopback.",
+)
+
+
 @command("serve", short_help="Run a member with locks and queues, or with your class.")
 @click.argument("machine", required=False, metavar="[MODULE:CLASS]")
 @click.option("--config", type=FILE, help="The member's file from `oarlock replica init`.")
@@ -109,6 +116,7 @@ def _explain_start(path: Path, host: str) -> None:
 @click.option(
     "--unsafe-skip-bootstrap-check", is_flag=True, help="See Replica. May lose acknowledged writes."
 )
+@skip_authentication_option
 def _serve(
     machine: str | None, config: Path | None, data_dir: Path | None, log_level: str, **more: Any
 ) -> int:

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from oarlock.cli.flags import command
-from oarlock.cli.replica.cluster import DIRECTORY, FILE
+from oarlock.cli.replica.cluster import DIRECTORY, FILE, skip_authentication_option
 from oarlock.errors import IncompatibleCode
 from oarlock.host.text_files import read_text
 
@@ -29,6 +29,7 @@ from oarlock.host.text_files import read_text
     multiple=True,
     help="A file with the secret. Repeat it during a rotation. [OARLOCK_SECRET, the secret itself]",
 )
+@skip_authentication_option
 @click.option("--build", help="The build of MODULE:CLASS, if the other members have one.")
 @click.option("--cluster-token", help="As on the other members.")
 @click.option("--election-timeout", type=float, metavar="SECONDS", help="As on the other members.")

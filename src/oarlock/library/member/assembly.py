@@ -120,6 +120,20 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         """Whether only callers with the secret, or a certificate of a trusted CA, can use the peer port."""
         return self.secrets is not None or (self.address.tls and bool(self.certificates.trusted_ca_file))
 
+    def require_peer_authentication(self) -> None:
+        """Raise `UsageError` if callers on other hosts could use the peer port without a credential.
+
+        This is not part of `__post_init__`, which also runs when a shared member decodes a worker's settings.
+        Each worker decides for itself, so one that skips the check can share a member with one of 0.10.
+        """
+        if not (self.authenticates_peers or is_loopback(self.address.host)):
+            raise UsageError(
+                f"whoever can connect to {self.address} could read and change all data, because this member "
+                f"does not authenticate its peers: {wording().how_to_authenticate_peers}. If a service mesh "
+                "authenticates them, or until a running cluster can switch, pass "
+                f"{wording().skip_authentication_setting}"
+            )
+
     async def start(
         self,
         machine: CheckedMachine,
@@ -136,7 +150,6 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             UsageError, StorageError: See `Replica.start`.
         """
-        self._warn_if_in_the_clear()
         await warn_if_loopback(self.address)
         if self.origin.bootstrap_expect:
             allow_at_exit(STOP_SECONDS)
@@ -160,21 +173,6 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             own=replace(self.own, client_urls=advertised_urls(self.monitor, url)),
             serving=serving and replace(serving, advertised=advertised_urls(serving.serve, url)),
         )
-
-    def _warn_if_in_the_clear(self) -> None:
-        if self.secrets is not None:
-            return
-        origin = self.origin
-        urls = [origin.peer_url, *origin.join, *(url for each in origin.members for url in each.peer_urls)]
-        for address in (self.address, *map(parse_peer_url, urls)):
-            if not (address.tls or is_loopback(address.host)):
-                _log.warning(
-                    "the members talk in the clear at %s, so whoever can connect can read and change all "
-                    "data: give all members the same secret=…. token= and cluster_token= only name the "
-                    "cluster, and protect nothing",
-                    address,
-                )
-                return
 
     async def _peer_contexts(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext]:
         """Return the TLS contexts for inbound and for outbound peer connections."""
