@@ -112,12 +112,13 @@ async def test_hostile_requests_over_http_get_errors(cluster: ProcessCluster) ->
     victim = cluster.members[0]
     async with serving(victim):
         for path in PATHS:
-            head = b"GET %b HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n" % path
+            head = b"GET %b HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n" % path
             answer = await send(victim.client_port, head, PATIENCE)
             assert answer.startswith(b"HTTP/1.1 4"), (path[:60], answer[:200])
             assert b"root:" not in answer
         for body in BODIES:
-            head = b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+            head = b"POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"
+            head += b"Content-Length: %d\r\n\r\n"
             answer = await send(victim.client_port, head % len(body) + body, PATIENCE)
             assert answer.startswith(b"HTTP/1.1 4"), (body[:60], answer[:200])
     assert "Traceback" not in victim.log_tail(100)
@@ -168,7 +169,7 @@ async def test_many_large_reads_in_one_packet_cost_bounded_memory_and_time(
 
 BEGINNINGS = {
     "a request line": b"GET /health",
-    "headers": b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\n",
+    "headers": b"POST /v3/kv/range HTTP/1.1\r\nHost: localhost\r\n",
     "a preface": frames.PREFACE[:5],
     "a frame": frames.PREFACE + frames.settings({})[:3],
 }

@@ -106,9 +106,8 @@ class Cluster:
 
     def in_json(self, path: str, request: object, text: bytes) -> Provoke:
         body = json.dumps(request).encode()
-        head = (
-            f"POST /v3/{path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: {len(body)}\r\n\r\n"
-        )
+        head = f"POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"
+        head += f"Content-Length: {len(body)}\r\n\r\n"
 
         async def provoke() -> None:
             for port in self.ports:

@@ -122,7 +122,7 @@ def fetch_page(url: str, kind: type[Page], timeout: float, ssl: SSLContext | Non
     except urllib.error.HTTPError as error:
         error.close()
         if error.code == 421:
-            return "the host in this URL is not in the server's --host-whitelist: add it there"
+            return "the member refuses this host: use one from its own URLs, or a server's --host-whitelist"
         return f"HTTP {error.code} for /{name}: not an Oarlock server, or an old version"
     except urllib.error.URLError as error:
         return _reason(error.reason)

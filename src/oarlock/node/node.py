@@ -163,6 +163,11 @@ class Node:
         self._deadline: asyncio.Timeout | None = None
         self._stopping = self._has_parted = False
 
+    @property
+    def peer_urls(self) -> tuple[str, ...]:
+        """The URLs at which this member expects the others to reach it."""
+        return self._settings.peer_urls
+
     # ---- Start, recovery and shutdown
 
     async def start(self) -> Runtime:

@@ -264,15 +264,17 @@ SUPPORTED: tuple[Option, ...] = (
     switch("enable-grpc-gateway", "Also serve the API as JSON over HTTP, under /v3/.", "true"),
     Option(
         "cors",
-        "Origins of web pages that may use the API from a browser.",
-        "*",
+        "Origins of web pages that may use the API from a browser, or * for all.",
+        "",
         value_parsers.items,
         metavar="ORIGIN,…",
     ),
     Option(
         "host-whitelist",
-        "Host names that HTTP requests without TLS may use for this server. Protects against DNS rebinding.",
-        "*",
+        "The only hosts that HTTP requests without TLS may name, or * for all. By default, an address on "
+        "loopback accepts IP addresses, localhost and the names in this member's URLs, and other addresses "
+        "accept all. Protects against DNS rebinding.",
+        "",
         value_parsers.items,
         metavar="HOST,…",
     ),

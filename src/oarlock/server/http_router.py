@@ -6,15 +6,17 @@
 others          the pages of the member (`oarlock.monitoring.pages`)
 ==============  =========================================================
 
-``--cors`` lists the origins that may use the API from a browser. Responses to those origins include CORS
-headers.
+Requests from web pages are refused, unless ``--cors`` lists their origin. Responses to those origins include
+CORS headers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from urllib.parse import urlsplit
 
 from oarlock.rpc.http2.exchange import Exchange, Handler, Headers
+from oarlock.rpc.http2.web_pages import has_foreign_host, has_foreign_origin, host_of
+from oarlock.server.settings import Settings
 
 _CORS = (
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
@@ -29,38 +31,30 @@ class HttpRouter:
     A handler for `oarlock.rpc.grpc.Server.http`.
 
     Args:
-        origins: Origins of web pages that may use the API; "*" allows all.
-        hosts: Host names that requests without TLS may use. An empty list or "*" allows all host names.
+        gateway: None for the addresses of ``--listen-metrics-urls``. As in etcd, no web page may use these,
+            and ``--host-whitelist`` does not restrict them.
     """
 
-    def __init__(
-        self,
-        gateway: Handler,
-        metrics: Handler,
-        pages: Handler,
-        origins: Collection[str],
-        hosts: Collection[str] = (),
-    ) -> None:
-        self._gateway = gateway
+    def __init__(self, settings: Settings, gateway: Handler | None, metrics: Handler, pages: Handler) -> None:
+        self._gateway = gateway or pages
         self._metrics = metrics
         self._pages = pages
-        self._origins = origins
-        self._hosts = () if "*" in hosts else hosts
-        self._everybody: Headers | None = _permission("*") if "*" in origins else None
+        self._origins = settings.cors if gateway else ()
+        self._names = {*_own_names(settings), *settings.host_whitelist}
+        self._whitelist = settings.host_whitelist if gateway and "*" not in settings.host_whitelist else ()
+        self._everybody: Headers | None = _permission("*") if "*" in self._origins else None
 
     def __call__(self, exchange: Exchange) -> None:
-        if self._hosts and not exchange.encrypted and exchange.peer != "unix:":
-            # Protect against DNS rebinding, which makes this server look same-origin to a foreign page.
-            host = _without_port(exchange.header("host"))
-            if host not in self._hosts:
-                text = f"this server is not {host!r}: add that name to --host-whitelist, or use TLS\n"
-                return exchange.respond(421, _TEXT, text.encode())
+        if self._is_misdirected(exchange):
+            text = (
+                f"this server is not {host_of(exchange)!r}: add that name to --host-whitelist, or use TLS\n"
+            )
+            return exchange.respond(421, _TEXT, text.encode())
         if self._everybody is not None:
             exchange.always = self._everybody
         elif (origin := exchange.header("origin")) in self._origins:
             exchange.always = _permission(origin)
-        elif (exchange.method == "POST" or exchange.header("upgrade")) and _is_foreign(exchange, origin):
-            # Browsers open WebSockets and send simple POSTs without a CORS preflight.
+        elif has_foreign_origin(exchange):
             return exchange.respond(403, _TEXT, b"this page's origin is not in --cors\n")
         if exchange.method == "OPTIONS":
             exchange.respond(200)
@@ -71,18 +65,17 @@ class HttpRouter:
         else:
             self._pages(exchange)
 
-
-def _is_foreign(exchange: Exchange, origin: str) -> bool:
-    """Whether this is a cross-origin request from a browser."""
-    if exchange.header("sec-fetch-site") == "same-origin":  # a proxy may have changed the host
-        return False
-    return bool(origin) and origin.partition("://")[2] != exchange.header("host")
+    def _is_misdirected(self, exchange: Exchange) -> bool:
+        if self._whitelist and not exchange.encrypted and exchange.peer != "unix:":
+            return host_of(exchange) not in self._whitelist
+        return has_foreign_host(exchange, self._names)
 
 
-def _without_port(host: str) -> str:
-    """The name or address in a Host header, without brackets."""
-    name, _, port = host.rpartition(":")
-    return (name if name and port.isdecimal() else host).strip("[]")
+def _own_names(settings: Settings) -> set[str]:
+    """Return the hosts in the URLs on which a member listens, and in those that it advertises."""
+    names = {address.host for addresses in settings.listening.values() for address in addresses}
+    advertised = (*settings.advertise_client_urls, *settings.advertise_peer_urls)
+    return names | {urlsplit(url).hostname or "" for url in advertised}
 
 
 def _permission(origin: str) -> Headers:

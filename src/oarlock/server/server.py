@@ -152,9 +152,7 @@ class Server(Application):
         self._node = node = Node(node_settings(settings), self, environment)
         if self._stopping:
             node.stop()
-        self._startup_listener = StartupListener(
-            node, VERSION, self._listen_while_waiting, settings.host_whitelist
-        )
+        self._startup_listener = StartupListener(node, VERSION, self._listen_while_waiting, settings)
         self._startup_listener.open()
         try:
             await node.start()
@@ -285,7 +283,7 @@ class Server(Application):
         replica.is_watched = hub.has_synced
         metrics = Metrics(replica, store, server, hub, self._latencies, settings.quota_backend_bytes)
         gateway = api.Gateway(server) if settings.enable_grpc_gateway else pages
-        server.http = HttpRouter(gateway, metrics, pages, settings.cors, settings.host_whitelist)
+        server.http = HttpRouter(settings, gateway, metrics, pages)
         watching = asyncio.get_running_loop().create_task(catch_up(replica, settings.heartbeat_interval))
         parts.callback(watching.cancel)
         limits = service_limits(settings)
@@ -311,7 +309,7 @@ class Server(Application):
         await self._listen("listen-client-urls", settings.listen_client, server)
         if settings.listen_metrics:
             monitored = GrpcServer()  # HTTP only
-            monitored.http = HttpRouter(pages, metrics, pages, ())
+            monitored.http = HttpRouter(settings, None, metrics, pages)
             parts.push_async_callback(monitored.close, DRAIN_SECONDS)
             await self._listen("listen-metrics-urls", settings.listen_metrics, monitored)
 

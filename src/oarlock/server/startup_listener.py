@@ -15,6 +15,7 @@ from oarlock.rpc.grpc import Server, StatusCode
 from oarlock.rpc.http2.exchange import Exchange
 from oarlock.server.api.gateway.calls import refuse
 from oarlock.server.http_router import HttpRouter
+from oarlock.server.settings import Settings
 
 _log = logging.getLogger("oarlock.server")
 
@@ -36,15 +37,12 @@ class StartupListener:
 
     Args:
         listen: binds one server to the client addresses, and another to the metrics addresses.
-        hosts: see `HttpRouter`.
     """
 
-    def __init__(
-        self, node: Node, version: Mapping[str, str], listen: Listen, hosts: tuple[str, ...]
-    ) -> None:
+    def __init__(self, node: Node, version: Mapping[str, str], listen: Listen, settings: Settings) -> None:
         metrics = MetricsPage(lambda: member_metrics(node.status()))
         pages = StatusPages(node, version)
-        self._routers = HttpRouter(_refuse, metrics, pages, (), hosts), HttpRouter(pages, metrics, pages, ())
+        self._routers = [HttpRouter(settings, gateway, metrics, pages) for gateway in (_refuse, None)]
         self._listen = listen
         self._task: asyncio.Task[None] | None = None
         self._leave = asyncio.Event()

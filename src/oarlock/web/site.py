@@ -5,7 +5,6 @@ Requests with the ``Host`` or ``Origin`` of another site are rejected, and `_LIM
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Final, NoReturn
 
@@ -13,10 +12,9 @@ from oarlock.rpc.http2.aio import Listener
 from oarlock.rpc.http2.errors import ErrorCode, Http2StreamError
 from oarlock.rpc.http2.exchange import Exchange, Handler
 from oarlock.rpc.http2.limits import Limits
+from oarlock.rpc.http2.web_pages import has_foreign_host, has_foreign_origin
 
 HOST: Final = "127.0.0.1"
-_OWN_HOST: Final = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?", re.IGNORECASE)
-"""A loopback ``Host`` header. Any port is accepted, because a tunnel may use a different one."""
 _LIMITS: Final = Limits(max_http_body=256 * 1024, max_connections=256)
 """These limits allow 500 lab commands of 200 characters, and six connections per browser."""
 _TYPES: Final = {"html": "text/html", "js": "text/javascript", "css": "text/css"}
@@ -66,10 +64,9 @@ class LocalSite:
     def _answer(self, exchange: Exchange) -> None:
         exchange.always = _HEADERS
         path = exchange.target.partition("?")[0]
-        host, origin = exchange.header("host"), exchange.header("origin")
-        if not _OWN_HOST.fullmatch(host):
+        if has_foreign_host(exchange):
             say(exchange, 403, f"this page is only served as {self.url}")
-        elif origin and origin.partition("://")[2].lower() != host.lower():
+        elif has_foreign_origin(exchange):
             say(exchange, 403, "other sites may not use this page")
         elif (handler := self._handler_of(path)) is None:
             say(exchange, 404, "not found")

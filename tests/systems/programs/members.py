@@ -111,7 +111,7 @@ def test_blocking_members_have_room_for_more_sockets_than_a_selector(ports):
             stack.enter_context(oarlock.sync.Replica(Counter[str](), name="a", **options))
             for _ in range(200):
                 client = stack.enter_context(socket.create_connection((HOST, monitor), PATIENCE))
-                client.sendall(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n")
+                client.sendall(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")
                 assert client.recv(4096).startswith(b"HTTP/1.1 ")
 
 

@@ -62,7 +62,8 @@ def serve_pages(
         from oarlock.monitoring.listener import page_server
     except ModuleNotFoundError as error:
         raise UsageError(f"monitor needs a Python package that is missing: {error}") from None
-    server = page_server(node, more)
+    names = {address.host, *(parse_peer_url(url).host for url in node.peer_urls)}
+    server = page_server(node, names, more)
     parts.push_async_callback(server.close, _GRACE_SECONDS)
     ssl = server_context(certificates, ("http/1.1",)) if address.tls else None
 

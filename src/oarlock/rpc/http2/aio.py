@@ -21,6 +21,7 @@ from email.utils import formatdate
 from math import inf, isinf
 from typing import cast
 
+from oarlock.host.addresses import is_loopback
 from oarlock.host.descriptors import is_in_reserve
 from oarlock.host.forks import keep_connection_from_children, keep_from_children
 from oarlock.host.listening import Port, open_port
@@ -155,12 +156,19 @@ class HttpProtocol(asyncio.Protocol):
 
 
 class _ServerProtocol(HttpProtocol):
-    """An accepted connection, detected as HTTP/2 or HTTP/1.1 from the client's first bytes."""
+    """An accepted connection, detected as HTTP/2 or HTTP/1.1 from the client's first bytes.
 
-    def __init__(self, listener: Listener, loop: asyncio.AbstractEventLoop, identify: bool) -> None:
+    Args:
+        wildcard: whether the listening socket is bound to all addresses of this machine.
+    """
+
+    def __init__(
+        self, listener: Listener, loop: asyncio.AbstractEventLoop, identify: bool, wildcard: bool
+    ) -> None:
         super().__init__(listener.limits, loop)
         self._listener = listener
         self._identify = identify
+        self._wildcard = wildcard
         self._first_bytes = b""
         self._opened = loop.time()
 
@@ -181,7 +189,10 @@ class _ServerProtocol(HttpProtocol):
         data = self._first_bytes
         if not PREFACE.startswith(data[: len(PREFACE)]):
             self._enable_tcp_keepalive()
-            self.attach(Http1Connection(self._limits, self._listener.http, http_date))
+            http1 = Http1Connection(self._limits, self._listener.http, http_date)
+            own = self._transport.get_extra_info("sockname") if self._transport is not None else None
+            http1.on_loopback = not self._wildcard and isinstance(own, tuple) and is_loopback(own[0])
+            self.attach(http1)
         elif len(data) >= len(PREFACE):
             connection = self._listener.new_connection()
             if self._identify and self._transport is not None:
@@ -272,7 +283,7 @@ class Listener:
         loop = asyncio.get_running_loop()
 
         def accept() -> asyncio.Protocol:
-            return _ServerProtocol(self, loop, identify)
+            return _ServerProtocol(self, loop, identify, wildcard=host in ("", "0.0.0.0", "::"))
 
         if ssl is not None:
             accept = acceptor = Acceptor(ssl, accept, self.limits.handshake_timeout, _rejection)

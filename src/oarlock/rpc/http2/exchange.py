@@ -26,6 +26,7 @@ class Exchange:
         body: the whole body, of at most `Limits.max_http_body`.
         peer: address of the client, like ``ipv4:127.0.0.1:50000``.
         encrypted: whether the client uses TLS.
+        is_loopback_http1: whether the request uses HTTP/1, and its listener is bound to a loopback address.
         always: headers added to every response.
         over: whether the response is complete or the client has disconnected.
         streaming: whether the response was started with `begin`, without a known length.
@@ -40,7 +41,7 @@ class Exchange:
         self.headers = headers
         self.body = body
         self.peer = peer
-        self.encrypted = False
+        self.encrypted = self.is_loopback_http1 = False
         self.always: Headers = ()
         self.over = False
         self.on_gone: Callable[[], None] = noop

@@ -41,12 +41,13 @@ class Http1Connection:
         closed: whether the connection is finished and flushed, so that the transport can be closed.
         peer, encrypted: the client's address, and whether TLS is used. `oarlock.rpc.http2.aio` sets `peer`
             and `encrypted`.
+        on_loopback: whether the listener is bound to a loopback address. `aio` sets this, too.
         kept: memory in bytes that the handler uses to build the response.
     """
 
     is_server = True
     fault = None
-    encrypted = False
+    encrypted = on_loopback = False
 
     def __init__(self, limits: Limits, handler: Handler, date: Callable[[], str] = str) -> None:
         self.output = OutputQueue(limits, self._on_drained)
@@ -253,6 +254,7 @@ class _Http1Exchange(Exchange):
     def __init__(self, connection: Http1Connection, head: RequestHead, body: bytes) -> None:
         super().__init__(head.method, head.target, head.headers, body, connection.peer)
         self.encrypted = connection.encrypted
+        self.is_loopback_http1 = connection.on_loopback
         self._connection = connection
         self._head = head
         self._chunked = False

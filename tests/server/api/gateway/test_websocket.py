@@ -99,7 +99,7 @@ async def test_broken_rules_close_the_connection_with_a_code(member: SingleMembe
         assert await code_of(socket) == ws.TOO_LARGE
     for headers in ({"Sec-WebSocket-Version": "8"}, {"Sec-WebSocket-Key": "short"}):
         request = {
-            "Host": "x",
+            "Host": "localhost",
             "Upgrade": "websocket",
             "Connection": "Upgrade",
             "Sec-WebSocket-Version": "13",
