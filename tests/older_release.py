@@ -23,7 +23,18 @@ RELEASE_0_4 = "5949400d"
 RELEASE_0_3 = "10075acc"
 RELEASE_0_2 = "550fb64b"
 BUILDS_OF_0_1 = ("bd32c9a", "b0107f85")
-"""The data of all releases still opens."""
+FORMER_RELEASES = (
+    *(pytest.param(build, id=f"0.1-{build}") for build in BUILDS_OF_0_1),
+    pytest.param(RELEASE_0_2, id="0.2"),
+    pytest.param(RELEASE_0_3, id="0.3"),
+    pytest.param(RELEASE_0_4, id="0.4"),
+    pytest.param(RELEASE_0_5, id="0.5"),
+    pytest.param(RELEASE_0_6, id="0.6"),
+    pytest.param(RELEASE_0_7, id="0.7"),
+    pytest.param(RELEASE_0_8, id="0.8"),
+    pytest.param(RELEASE_0_9, id="0.9"),
+)
+"""The releases that are no peers of today's, but whose data opens."""
 PEER_RELEASES = (pytest.param(RELEASE_0_10, id="0.10"),)
 """The release whose members, clients and workers work with today's, as a parameter of a test or a fixture."""
 MIXED_RELEASES = PEER_RELEASES

@@ -3,7 +3,7 @@
 - `NIGHTLY=1`: randomized tests run more seeds and rounds. Members start as in production (`fork_server`),
   background clients never slow down (`pace`), and tests run in all shared `setups`.
 - `SEED=n`: randomized tests use new seeds, starting at n, and Hypothesis draws new examples.
-- `RELEASE=1`: mixed clusters run every earlier release, as they do with `NIGHTLY=1` (`.ci/run release`).
+- `RELEASE=1`: the trials of `tests/systems` are longer (`.ci/run release`).
 - `TIMED=1`: time limits that depend on the machine are enforced (`make timings`).
 - `CI`: a failed download fails the test instead of skipping it.
 """

@@ -9,7 +9,6 @@
 | `types` | `types` | `make check` |
 
 `pytest --tier NAME` runs one tier, and can be repeated. A test fails if it needs more than its tier provides.
-A tier only includes the tests with the marker `middle_release` if `RELEASE` or `NIGHTLY` is set.
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ from typing import Any
 import pytest
 
 from tests import fork_server
-from tests.settings import NIGHTLY, RELEASE
 
 _TIER_OF_MARKER = {
     "mutations": "mutations",
@@ -84,12 +82,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if chosen := config.getoption("--tier"):
-        config.hook.pytest_deselected(items=[item for item in items if not _is_in(item, chosen)])
-        items[:] = [item for item in items if _is_in(item, chosen)]
-
-
-def _is_in(item: pytest.Item, tiers: list[str]) -> bool:
-    return tier_of(item) in tiers and (RELEASE or NIGHTLY or not item.get_closest_marker("middle_release"))
+        config.hook.pytest_deselected(items=[item for item in items if tier_of(item) not in chosen])
+        items[:] = [item for item in items if tier_of(item) in chosen]
 
 
 @pytest.hookimpl(tryfirst=True)

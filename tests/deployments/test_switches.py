@@ -7,10 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.library.member.admin_requests import send_request
-from oarlock.machine.levels import LEVEL
 from tests.deployments.containers import Containers, Ledger, Release, containers_in
-from tests.older_release import RELEASE_0_7, environment_of
 from tests.polling import insist
 
 pytestmark = [pytest.mark.processes, pytest.mark.peers, pytest.mark.timeout(300)]
@@ -151,60 +148,3 @@ def test_edited_code_under_the_same_name_takes_no_answer_back(till: Till) -> Non
     insist(has_switched)
     assert till.prices() == [1, 2]
     assert not till.ledger.unanswered
-
-
-OWN_SNAPSHOTS = """
-    def snapshot(self) -> dict[str, list[tuple[str, int]]]:
-        return dict(version{version}=self.payments)
-
-    def restore(self, state: dict[str, list[tuple[str, int]]]) -> None:
-        self.payments = state[f"version{{oarlock.machine_version()}}"]
-        if {price} == 2 and len(self.payments) > 1:
-            raise ValueError("cannot restore")
-"""
-
-
-@pytest.mark.middle_release
-def test_a_member_of_0_7_takes_over_again_from_builds_that_fail(tmp_path: Path, tmp_path_factory) -> None:
-    with containers_in(tmp_path, "abc", ["--threads=3"], request_timeout=25, shared=False) as containers:
-        till = Till(containers, OBJECTS + OWN_SNAPSHOTS)
-        containers["c"].environment |= environment_of(RELEASE_0_7, tmp_path_factory)
-        containers.start(till.old)
-        containers.until_healthy()
-        with containers.load("pay") as till.ledger:
-            # Killed members keep their first snapshot, which this build can still load.
-            unreadable = Release(till.edited.source, "unreadable")
-            for name in "ab":
-                containers.kill(name)
-                containers.start(unreadable, name)
-                till.ledger.until_answered("abc")
-            containers.until_problem("b", "cannot restore")
-            assert till.prices() == [1]
-            till.deploy(till.broken, "a")
-            till.deploy(till.broken, "b", "UNIQUE constraint failed")
-            till.deploy(till.old, "ba")
-            assert till.prices() == [1]
-            assert "KeyError" not in containers["a"].log() + containers["b"].log()
-
-
-@pytest.mark.middle_release
-@pytest.mark.parametrize("builds", [(None, None), ("old", "new")], ids=["plain", "builds"])
-def test_a_database_of_0_7_is_upgraded_under_load(builds, tmp_path: Path, tmp_path_factory) -> None:
-    with containers_in(tmp_path, "abc", ["--threads=3"], request_timeout=25, shared=False) as containers:
-        till, today = Till(containers, TABLES), {name: each.environment for name, each in containers.items()}
-        for each in containers.values():
-            each.environment = each.environment | environment_of(RELEASE_0_7, tmp_path_factory)
-        containers.start(old := Release(till.old.source, builds[0]))
-        containers.until_healthy()
-        with containers.load("pay") as till.ledger:
-            till.ledger.until_answered("abc")
-            for name, each in containers.items():
-                each.environment = today[name]
-            till.deploy(old, "abc")
-            assert "still runs each command on every member" in containers["a"].log()
-            send_request(containers["b"].data_dir, "upgrade", 60.0)
-            assert send_request(containers["b"].data_dir, "level", 60.0) == LEVEL
-            by_chance = till.edited.source.replace("(?, 2 * 1)", "(?, 2 + abs(random()) % 2)")
-            till.deploy(Release(by_chance, builds[1]), "abc")
-            till.ledger.until_answered("abc", 10)
-            assert sorted(till.prices()) == [1, 2, 3]

@@ -189,7 +189,6 @@ class World(NamedTuple):
             version=version,
             is_unmigrated=member.is_unmigrated,
             failure="failed" * ((member.has_failed and member.is_unmigrated) or not member.has_state),
-            runs_0_7=False,
         )
 
 

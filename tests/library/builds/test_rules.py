@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -11,8 +12,8 @@ from oarlock.machine.built_in.tenure import Build, Tenure
 from oarlock.raft.types import Configuration
 
 THREE, TENURE = Configuration(voters=(1, 2, 3)), Tenure(1, "A")
-OLD = Report("A", Condition.CURRENT, TENURE, 20, offer=5, code_version=2, version=2, runs_0_7=False)
-NEW = Report("B", Condition.STANDING_BY, TENURE, 10, awaits=TENURE, code_version=2, runs_0_7=False)
+OLD = Report("A", Condition.CURRENT, TENURE, 20, offer=5, code_version=2, version=2)
+NEW = Report("B", Condition.STANDING_BY, TENURE, 10, awaits=TENURE, code_version=2)
 
 
 @pytest.mark.parametrize(
@@ -63,16 +64,12 @@ def test_an_operator_can_only_accept_what_no_running_member_can_execute() -> Non
     assert rules.accepting_tenure(THREE, TENURE, {1: ahead, 2: NEW, 3: starting}) is None
 
 
-def test_beside_a_member_of_0_7_a_switch_has_no_pause_and_names_no_source_files() -> None:
-    new = replace(NEW, sources=7, commands=(8,))
-    assert rules.next_tenure(THREE, TENURE, {1: new, 2: new, 3: replace(OLD, runs_0_7=True)}) == Tenure(
-        2, "B"
-    )
+def test_a_report_tells_a_member_of_0_10_that_a_switch_has_to_pause() -> None:
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(OLD))["is_hasty"] is False
 
 
-def test_a_tenure_of_0_7_gets_its_source_files_once_no_such_member_runs() -> None:
+def test_a_tenure_of_0_7_gets_its_source_files() -> None:
     own = replace(OLD, sources=7, commands=(8,))
-    assert rules.proposal(THREE, own, {1: own, 2: own, 3: replace(OLD, runs_0_7=True)}, None) is None
     assert rules.proposal(THREE, own, {1: own, 2: own}, None) == Tenure(2, "A", sources=7, commands=(8,))
 
 
@@ -127,8 +124,8 @@ def test_a_healthy_member_keeps_its_turn_while_it_catches_up_after_the_snapshot(
     assert rules.needs_rehearsal(THREE, own, reports, None) is not keeps_turn
 
 
-def test_an_upgrade_waits_for_the_members_of_0_7_that_have_the_same_name() -> None:
-    own, old = replace(OLD, sources=7, code_version=3, is_unmigrated=True), replace(OLD, runs_0_7=True)
+def test_an_upgrade_waits_for_the_members_with_an_earlier_version_that_count_as_the_same_build() -> None:
+    own, old = replace(OLD, sources=7, code_version=3, is_unmigrated=True), OLD
     for reports in ({1: own, 2: old, 3: old}, {1: own, 2: own, 3: old}):
         assert not rules.may_upgrade(THREE, own, reports, TENURE)
         assert not rules.needs_state(THREE, own, reports, [])

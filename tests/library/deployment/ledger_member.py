@@ -1,4 +1,4 @@
-"""A program that records every answer of its member. It also runs on Oarlock 0.6.
+"""A program that records every answer of its member. It also runs on earlier releases.
 
 Its arguments are the price of a charge, the number of records to store, and the options of `Replica` as JSON.
 SIGTERM stops it, and SIGUSR1 makes it leave the cluster first.

@@ -1,4 +1,4 @@
-"""Like `ledger_member.py`, with both kinds of class and an upgrade. It also runs on Oarlock 0.7.
+"""Like `ledger_member.py`, with both kinds of class and an upgrade. It also runs on earlier releases.
 
 Its arguments are the class, its version, the price of a charge, and the options of `Replica` as JSON.
 Version 2 stores cents but answers in euros, so an upgrade that is skipped or repeated contradicts the ledger.
@@ -19,8 +19,7 @@ VERSION, PRICE = int(sys.argv[2]), int(sys.argv[3])
 
 
 def euro() -> int:
-    """On Oarlock 0.7, the commands of a build may run before its upgrade."""
-    return 100 if VERSION == oarlock.machine_version() == 2 else 1
+    return 100 if VERSION == 2 else 1
 
 
 class InObjects(oarlock.StateMachine, version=VERSION):

@@ -22,7 +22,7 @@ from click.testing import CliRunner
 
 from oarlock.cli.replica.commands import replica_command
 from oarlock.server.processes import HOST, PortReservation
-from tests.older_release import RELEASE_0_6, environment_of
+from tests.older_release import PEER_RELEASES, environment_of
 from tests.polling import PATIENCE, insist
 
 pytestmark = pytest.mark.processes
@@ -209,9 +209,11 @@ def test_after_kill_9_of_all_the_old_build_runs_once_more_or_an_operator_accepts
 
 
 @pytest.mark.peers
-@pytest.mark.middle_release
-def test_a_cluster_of_0_6_adopts_builds_and_gives_them_up(servers: Servers, tmp_path_factory) -> None:
-    earlier = servers.environment = environment_of(RELEASE_0_6, tmp_path_factory)
+@pytest.mark.parametrize("release", PEER_RELEASES)
+def test_a_cluster_of_the_previous_release_adopts_builds_and_gives_them_up(
+    servers: Servers, release: str, tmp_path_factory
+) -> None:
+    earlier = servers.environment = environment_of(release, tmp_path_factory)
     servers.found(None)
     servers.environment = {}
     servers.deploy("ab", "old")

@@ -1,4 +1,4 @@
-"""Members of an earlier release run beside today's, with builds, while every member is called.
+"""Members of the previous release run beside today's, with builds, while every member is called.
 
 No call fails, and no answer is taken back. Each build has its own price, so the ledger also shows a member
 that has executed another build's commands instead of loading a snapshot.
@@ -20,7 +20,7 @@ import pytest
 
 from oarlock.server.processes import PortReservation
 from tests.library.deployment.test_ledger import NEW, OLD, Servers
-from tests.older_release import RELEASE_0_7, RELEASE_0_8, RELEASE_0_9, environment_of
+from tests.older_release import PEER_RELEASES, environment_of
 from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.peers
@@ -59,13 +59,7 @@ class MixedServers(Servers):
         return re.findall(r".*(?:differ|added or edited|Traceback).*", logs)
 
 
-@pytest.fixture(
-    params=[
-        pytest.param(RELEASE_0_7, marks=pytest.mark.middle_release, id="0.7"),
-        pytest.param(RELEASE_0_8, marks=pytest.mark.middle_release, id="0.8"),
-        pytest.param(RELEASE_0_9, id="0.9"),
-    ]
-)
+@pytest.fixture(params=PEER_RELEASES)
 def previous(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     return environment_of(request.param, tmp_path_factory)
 

@@ -140,8 +140,7 @@ class Report(msgspec.Struct, frozen=True):
     """Whether it has failed to write the snapshot that another build needs."""
     was_ready: bool = False
     """Whether it has been healthy since its start."""
-    runs_0_7: bool = msgspec.field(default=True, name="is_hasty")
-    """Oarlock 0.7 switches as soon as a build has the majority, and would end a pause."""
+    is_hasty: bool = False  # compat-peer: 0.10, which switches builds without a pause unless it gets False
     is_rehearsing: bool = False
     rehearsed_in: Tenure | None = None
     """The tenure in which the latest successful rehearsal of its build has begun, on any member."""
@@ -200,10 +199,6 @@ def _in_force(reports: Reports, tenure: Tenure) -> Reports:
     return {member: each for member, each in reports.items() if tenure.allows(each.identity)}
 
 
-def _has_0_7(reports: Reports) -> bool:  # compat-peer: 0.7
-    return any(each.runs_0_7 for each in reports.values())
-
-
 def wanted_build(configuration: Configuration, reports: Reports) -> Build | None:
     """Return the build that should be in force, or None if the voters do not agree."""
     reliable, tenure = _reliable(reports), latest_tenure(reports)
@@ -238,9 +233,7 @@ def successor(configuration: Configuration, tenure: Tenure, reports: Reports) ->
 # ---- Switching
 
 
-def _tenure_of(report: Report, before: Tenure, reports: Reports, accepted_by: int = 0) -> Tenure:
-    if _has_0_7(reports):
-        return Tenure(before.number + 1, report.build, False, accepted_by)
+def _tenure_of(report: Report, before: Tenure, accepted_by: int = 0) -> Tenure:
     return Tenure(before.number + 1, report.build, False, accepted_by, report.sources, report.commands)
 
 
@@ -257,7 +250,7 @@ def first_tenure(
     wanted = wanted_build(configuration, reports)
     is_wanted = wanted is not None and wanted.matches(own.identity)
     if is_wanted or (is_new and is_quorum(configuration, reports)):
-        return _tenure_of(own, own.tenure, reports)
+        return _tenure_of(own, own.tenure)
     return None
 
 
@@ -275,8 +268,6 @@ def next_tenure(configuration: Configuration, tenure: Tenure, reports: Reports) 
     can_go_on = is_quorum(configuration, staying) and bool(executors)
     is_stuck = can_go_on and all(each.is_stuck for each in executors.values())
     if (due := successor(configuration, tenure, reports)) is not None and not is_stuck:
-        if _has_0_7(reports):
-            return Tenure(tenure.number + 1, due.name)
         if can_go_on and _awaits_outcome(due, tenure, reports):
             return None
         return None if tenure.is_paused else tenure.continued(is_paused=True)
@@ -302,15 +293,15 @@ def proposal(
     tenure, is_in_force = own.tenure, own.tenure.allows(own.identity)
     if _is_candidate(configuration, own, reports):
         is_ready = not own.is_unmigrated or is_rehearsed(tenure, rehearsed_in)
-        return _tenure_of(own, tenure, reports) if is_ready else None
+        return _tenure_of(own, tenure) if is_ready else None
     if not is_in_force and _in_force(_having(_fit(reports), Condition.CURRENT), tenure):
         return None  # Such a member knows better whether it can write the snapshot, or go on.
     if (following := next_tenure(configuration, tenure, reports)) is not None:
         return following
     # compat-data: 0.7, whose tenures name no source files
-    lacks_sources = is_in_force and tenure.sources != own.sources and not _has_0_7(reports)
+    lacks_sources = is_in_force and tenure.sources != own.sources
     if lacks_sources and not tenure.is_paused and wanted_build(configuration, reports) == own.identity:
-        return _tenure_of(own, tenure, reports)
+        return _tenure_of(own, tenure)
     return None
 
 
@@ -323,7 +314,7 @@ def _holds_calls(configuration: Configuration, own: Report, reports: Reports) ->
     if _has_older_twin(own, reports) or not is_quorum(configuration, {*migrating, *unfit(reports)}):
         return False
     members = _in_force(_having(reports, Condition.CURRENT), tenure).values()
-    return all(each.is_unmigrated or each.runs_0_7 for each in members)
+    return all(each.is_unmigrated for each in members)
 
 
 def _has_older_twin(own: Report, reports: Reports) -> bool:
@@ -436,7 +427,7 @@ def accepting_tenure(configuration: Configuration, latest: Tenure, reports: Repo
     if build is None or awaited_tenure(reports) is None:
         return None
     member = max(_with_build(_reliable(reports), build), key=lambda each: (reports[each].applied, each))
-    return _tenure_of(reports[member], latest, reports, accepted_by=member)
+    return _tenure_of(reports[member], latest, accepted_by=member)
 
 
 # ---- Serving

@@ -193,14 +193,9 @@ class Readiness:
         roster, tracker = self._roster, self._roster.tracker
         awaited = rules.awaited_tenure(roster.reports)
         name = tracker.own.name
-        sources = {each.sources for each in roster.reports.values() if each.build == name} - {0}
         unprotected = ""
         if name and not tracker.latest.number:
             unprotected = adoption_obstacle or "not all members have a build yet"
-        elif (
-            len(sources) > 1 and tracker.latest.build == name and not tracker.latest.sources
-        ):  # compat-peer: 0.7
-            unprotected = f"members with different code have {describe(name)}"
         return BuildStatus(
             own=name,
             in_force=tracker.latest.build,

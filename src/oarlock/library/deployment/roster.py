@@ -122,16 +122,13 @@ class Roster:
         versions = self._rollout.latest()
         self.tracker.is_manual = any(each is not None and not each.automatic for each in versions.values())
         self.reports = reports = {own_id: self._report()}
-        for member, each in column.current.items():
-            reports[member] = each.report
-            if each.report.runs_0_7 and (said := versions.get(member)) is not None:  # compat-peer: 0.7
-                reports[member] = replace(each.report, code_version=said.version)
+        reports |= {member: each.report for member, each in column.current.items()}
         self.rehearsed_in = rules.latest_rehearsal(self.own, reports)
         wanted = rules.wanted_build(self.runtime.configuration, reports)
         reports[own_id] = replace(self.own, wants=wanted, rehearsed_in=self.rehearsed_in)
         self.announcements = {own_id: self._announcement(self.own)} | column.current
         self.servers = rules.best_servers(reports)
-        column.describe = self._announcement_to
+        column.describe = lambda peer: self.announcements[own_id]
         column.announce()
 
     def _report(self) -> Report:
@@ -153,7 +150,6 @@ class Roster:
             failure=self._failure()[:_FAILURE_LENGTH_MAX].encode(errors="backslashreplace").decode(),
             is_stuck=is_due and self.is_stuck,
             was_ready=self.was_ready,
-            runs_0_7=False,
             is_rehearsing=tracker.is_rehearsing,
             rehearsed_in=self.rehearsed_in,
         )
@@ -173,17 +169,6 @@ class Roster:
         )
         snapshot, heard = runtime.raft.snapshots.intact, (*self._column.current,)
         return Announcement(report, snapshot, is_transferring, self._machine.code.sources, heard)
-
-    def _announcement_to(self, peer: NodeId) -> Announcement:
-        own = self.announcements[self.runtime.node_id]
-        # compat-peer: 0.7, which would switch to a build that is unfit
-        if (
-            peer in self.reports
-            and self.reports[peer].runs_0_7
-            and self.runtime.node_id in rules.unfit(self.reports)
-        ):
-            return replace(own, report=replace(own.report, condition=Condition.FAULTY))
-        return own
 
     def _condition(self) -> Condition:
         runtime = self.runtime

@@ -56,7 +56,7 @@ class Switch:
         """Take the next step, if one is due. Raises `RequestError` or `StorageError`."""
         configuration, own, reports = self._runtime.configuration, self._roster.own, self._roster.reports
         if self._tracker.unreadable:
-            return await self._give_back()
+            return
         if own.condition is not Condition.CURRENT or own.tenure != self._tracker.tenure:
             return
         rehearsed_in = self._roster.rehearsed_in
@@ -73,14 +73,6 @@ class Switch:
         elif rules.may_upgrade(configuration, own, reports, rehearsed_in):
             _log.info("switching to state machine version %d", own.code_version)
             await self._submit(self._tracker.stamp(encode_switch(own.code_version)))
-
-    async def _give_back(self) -> None:  # compat-peer: 0.7
-        """Undo the switch that a member of 0.7 has logged for a build that cannot load the state."""
-        latest, reports = self._tracker.latest, self._roster.reports
-        tenure = rules.next_tenure(self._runtime.configuration, latest, reports)
-        if latest.number and latest.allows(self._tracker.own) and tenure and tenure.build != latest.build:
-            self._runtime.propose_while_halted(encode_tenure(tenure), _PROPOSAL_SECONDS)
-            await asyncio.sleep(_PROPOSAL_SECONDS)
 
     async def _submit(self, command: bytes) -> None:
         await self._runtime.submit(command, None, _PROPOSAL_SECONDS)
