@@ -20,7 +20,7 @@ import pydantic
 
 import oarlock
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.levels import LEVEL
 
 

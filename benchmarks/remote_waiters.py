@@ -37,7 +37,7 @@ async def measure(kind: str, processes: dict[str, Any], count: int, seconds: flo
     spread = RENEWAL_SECONDS[kind]
     driver, clients = connect(), [connect() for _ in range(count)]
     keys, items = driver.part(driver.machine.keys), driver.part(driver.machine.items)
-    woken: asyncio.Queue[tuple[float, oarlock.Lock | None]] = asyncio.Queue()
+    woken: asyncio.Queue[tuple[float, oarlock.ReplicaLock | None]] = asyncio.Queue()
 
     async def wait(number: int, client: oarlock.RemoteClient[Bench]) -> None:
         await asyncio.sleep(spread * number / count)  # as independent clients, which do not renew in step

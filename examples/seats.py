@@ -134,7 +134,7 @@ def main() -> int:
             name=options.name,
             data_dir=options.data_dir or f"seats-{options.name}",
             initial_cluster=options.peers,
-            token="seats",
+            cluster_token="seats",
         )
         return asyncio.run(serve(replica, options.port))
     except oarlock.OarlockError as error:

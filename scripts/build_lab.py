@@ -62,8 +62,7 @@ def sources() -> dict[str, bytes]:
     """Return the files of Oarlock that the browser needs: the modules imported so far, and the page."""
     root = Path(oarlock.__file__).parent.parent
     modules = [module for name, module in sys.modules.items() if name.split(".")[0] == "oarlock"]
-    # The former modules of `oarlock._moved` have no files.
-    paths = [Path(module.__file__) for module in modules if hasattr(module, "__file__")]
+    paths = [Path(module.__file__) for module in modules]
     paths += root.glob("oarlock/lab/page/*")
     paths += root.glob("oarlock/web/page/*")
     return {path.relative_to(root).as_posix(): path.read_bytes() for path in sorted(paths)}

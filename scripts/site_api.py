@@ -15,11 +15,6 @@ import griffe
 
 ROOT = Path(__file__).resolve().parent.parent
 INDEX = ROOT / "docs/reference/public-api.md"
-COMPATIBILITY_ONLY = re.compile(
-    r"oarlock\.machine\.(MachineAdapter|OUTSTANDING_MAX|Refused|check_method|encode_\w+|name_of_part|\w+_query)"
-    r"|oarlock\.transport\.(Founding|ask_to_join|invitation_for)"
-)
-"""Internals that earlier releases exported. They keep working, but the reference omits them."""
 
 
 def public_modules() -> list[str]:
@@ -28,11 +23,10 @@ def public_modules() -> list[str]:
     return re.findall(r"`(oarlock[\w.]*)`", " ".join(cells))
 
 
-def entries_by_task(exported: list[str]) -> Iterator[str]:
-    """Yield the sections of the first page: one for each row of the table of tasks, and the legacy names."""
+def entries_by_task() -> Iterator[str]:
+    """Yield the sections of the first page: one for each row of the table of tasks."""
     rows = INDEX.read_text().partition("| task | names |")[2].partition("\n\n")[0]
     tasks = {task: re.findall(r"`(\w+)`", names) for task, names in re.findall(r"\| (.*) \| (.*) \|", rows)}
-    tasks["Legacy names"] = sorted(set(exported).difference(*tasks.values()))
     for task, names in tasks.items():
         yield f"## {task}\n"
         yield from (f"::: oarlock.{name}\n    options: {{heading_level: 3}}\n" for name in names)
@@ -47,10 +41,9 @@ def pages() -> dict[str, str]:
         exported = getattr(import_module(name), "__all__", None) or [
             member.name for member in module.members.values() if not member.is_alias and member.is_public
         ]
-        exported = [member for member in exported if not COMPATIBILITY_ONLY.fullmatch(f"{name}.{member}")]
         overview = f"::: {name}\n    options: {{members: false, heading_level: 1}}\n"
         if name == "oarlock":
-            entries = list(entries_by_task(exported))
+            entries = list(entries_by_task())
         else:
             entries = [f"::: {name}.{member}\n" for member in sorted(exported, key=str.lower)]
         result[name] = "\n".join([f"---\ntitle: {name}\n---\n", overview, *entries])
@@ -71,9 +64,6 @@ class AsUsed(griffe.Extension):
                 add_derived_methods(each)
         for name in public_modules():
             add_lazy_exports(pkg.modules_collection[name])
-        # These two classes are defined under their legacy names, but belong under the recommended ones.
-        for legacy, name in (("Lock", "ReplicaLock"), ("Watch", "QueryWatch")):
-            pkg.members[name] = griffe.Alias(name, pkg[legacy].target_path, parent=pkg)
 
 
 def descendants(parent: griffe.Object) -> Iterator[griffe.Object]:

@@ -160,7 +160,7 @@ def label(path: Path) -> str:
 def test_every_package_has_a_row_in_the_layer_table() -> None:
     unlisted = [label(path) for path in modules() if not package_of(path)]
     assert unlisted == [
-        *("__init__.py", "_celery_command.py", "_compat.py", "_exports.py", "_kombu.py", "_moved.py"),
+        *("__init__.py", "_celery_command.py", "_exports.py", "_kombu.py"),
         "rpc/__init__.py",
     ]
 

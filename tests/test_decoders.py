@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oarlock.errors import DataDirError, StorageError, WireError
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.raft import Configuration, Member, decode_configuration, encode_configuration
 from oarlock.server.kv import commands
 from oarlock.server.kv.errors import MalformedCommand

@@ -170,16 +170,14 @@ def test_the_reference_names_everything_that_the_library_provides() -> None:
     text = "".join((ROOT / f"docs/reference/{page}.md").read_text() for page in ("library", "errors"))
     parameters = set(inspect.signature(oarlock.Replica).parameters)
     methods = {method for method in dir(oarlock.Replica) if not method.startswith("_")}
-    text += (ROOT / "docs/reference/public-api.md").read_text().partition("## Legacy")[2]
     for word in {*oarlock.__all__, *parameters, *methods} - {"__version__"}:
         assert re.search(rf"\b{word}\b", text), f"not in docs/reference: {word}"
 
 
-def test_each_name_of_the_library_has_one_task_or_is_legacy() -> None:
+def test_each_name_of_the_library_has_one_task() -> None:
     page = (ROOT / "docs/reference/public-api.md").read_text()
     tasks = page.partition("| task | names |")[2].partition("\n\n")[0]
-    legacy = "".join(re.findall(r"^\| (.*) \| `oarlock` \|", page, re.MULTILINE))
-    assert sorted(re.findall(r"`(\w+)`", tasks + legacy)) == sorted(oarlock.__all__)
+    assert sorted(re.findall(r"`(\w+)`", tasks)) == sorted(oarlock.__all__)
 
 
 def test_the_class_on_sqlite_in_the_readme_sells_all_seats_or_none() -> None:

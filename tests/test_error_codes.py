@@ -15,7 +15,7 @@ from oarlock.batteries import Full
 from oarlock.errors import with_code
 from oarlock.library.methods import Methods
 from oarlock.library.remote.failures import Failure
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.sessions import FAILED, Outcome
 from oarlock.machine.execution.failures import failure_of
 from oarlock.server.processes import HOST, PortReservation

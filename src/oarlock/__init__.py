@@ -20,7 +20,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from oarlock._exports import export_lazily
-from oarlock._moved import register_former_modules
 
 if TYPE_CHECKING:
     from oarlock.errors import (
@@ -41,7 +40,6 @@ if TYPE_CHECKING:
         LockLost,
         Lost,
         MessagesMissed,
-        NoRoom,
         NotLeader,
         OarlockError,
         OutcomeUnknown,
@@ -74,14 +72,14 @@ if TYPE_CHECKING:
     from oarlock.library.past.replay import replay
     from oarlock.library.recipes.job import Job
     from oarlock.library.recipes.leadership import ReplicaLeadership
-    from oarlock.library.recipes.lock import Lock, ReplicaLock
-    from oarlock.library.recipes.watch import QueryWatch, Watch
+    from oarlock.library.recipes.lock import ReplicaLock
+    from oarlock.library.recipes.watch import QueryWatch
     from oarlock.library.remote.client import Cluster, RemoteClient, connect
     from oarlock.library.replica import Replica
     from oarlock.library.session import Session
     from oarlock.machine import StateMachine, after_restore, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
-    from oarlock.node.force_new_cluster import RecoveredMember, Survivor, recover
+    from oarlock.node.force_new_cluster import RecoveredMember, recover
     from oarlock.runtime.settings import RuntimeLimits, SnapshotPolicy
     from oarlock.runtime.status import Status
     from oarlock.sqlite.machine import SqliteMachine
@@ -93,7 +91,7 @@ else:
             ".errors": """
                 Busy ChangeReason ChangeRefused CommandFailed ConditionFailed CorruptLog CorruptSnapshot
                 DataDirError DataLost DiskFailure DiskFull IncompatibleCode LeadershipLost LockHeld LockLost
-                Lost MessagesMissed NoRoom NotLeader OarlockError OutcomeUnknown OutOfSpace QueueEmpty Reject
+                Lost MessagesMissed NotLeader OarlockError OutcomeUnknown OutOfSpace QueueEmpty Reject
                 RequestError RequestTimeout ResultTooLarge Retry SessionExpired Stopped StorageError
                 UsageError WrongVersion
             """,
@@ -112,23 +110,21 @@ else:
             ".library.named.client.transaction": "Transaction",
             ".library.recipes.job": "Job",
             ".library.recipes.leadership": "ReplicaLeadership",
-            ".library.recipes.lock": "Lock ReplicaLock",
-            ".library.recipes.watch": "QueryWatch Watch",
+            ".library.recipes.lock": "ReplicaLock",
+            ".library.recipes.watch": "QueryWatch",
             ".library.remote.client": "Cluster RemoteClient connect",
             ".library.replica": "Replica",
             ".library.backup.restore": "restore",
             ".library.session": "Session",
             ".machine": "StateMachine after_restore command machine_version now query upgrade",
             ".monitoring.health": "Health",
-            ".node.force_new_cluster": "RecoveredMember Survivor recover",
+            ".node.force_new_cluster": "RecoveredMember recover",
             ".runtime.settings": "RuntimeLimits SnapshotPolicy",
             ".runtime.status": "Status",
             ".sqlite.machine": "SqliteMachine",
             ".tls": "Certificates",
         },
     )
-
-register_former_modules(__name__)
 
 __version__ = "0.10.0"
 
@@ -157,7 +153,6 @@ __all__ = [
     "Job",
     "JobInfo",
     "LeadershipLost",
-    "Lock",
     "LockHeld",
     "LockLost",
     "Lost",
@@ -168,7 +163,6 @@ __all__ = [
     "NamedDict",
     "NamedQueue",
     "NamedSet",
-    "NoRoom",  # compat-api: 0.1
     "NotLeader",
     "OarlockError",
     "OutOfSpace",
@@ -196,10 +190,8 @@ __all__ = [
     "Step",
     "Stopped",
     "StorageError",
-    "Survivor",  # compat-api: 0.1
     "Transaction",
     "UsageError",
-    "Watch",
     "WrongVersion",
     "__version__",
     "after_restore",

@@ -320,10 +320,6 @@ class OutOfSpace(Busy):
     _code = "out_of_space"
 
 
-NoRoom = OutOfSpace  # compat-api: 0.1
-"""A legacy name of `OutOfSpace`."""
-
-
 class RequestTimeout(RequestError):
     """The request timed out. `outcome_unknown` says whether the command may still be applied."""
 

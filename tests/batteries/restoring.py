@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 
 
 def restored(battery: Any) -> Any:

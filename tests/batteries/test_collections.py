@@ -6,7 +6,9 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Battery, Counter, Dict, Full, List, Set
-from oarlock.machine import Command, MachineAdapter, encode_call, run_query
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call, run_query
 from tests.batteries.restoring import restored
 
 

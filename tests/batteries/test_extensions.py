@@ -12,10 +12,13 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Counter, Dict, Locks, Parts, PriorityQueue, Queue
-from oarlock.machine import Command, MachineAdapter, at, encode_call, encode_close
+from oarlock.machine import Command, at
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.lock_table import LockTable
+from oarlock.machine.built_in.sessions import encode_close
 from oarlock.machine.clock import QueryClock, query_clock
+from oarlock.machine.values.calls import encode_call
 from tests.batteries.restoring import restored
 
 

@@ -15,7 +15,8 @@ import pytest
 from oarlock.batteries import Counter, Dict, List, Parts, Queue, Set
 from oarlock.batteries.battery import unshared
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import CaptureFailed, MachineAdapter, at
+from oarlock.machine import CaptureFailed, at
+from oarlock.machine.adapter import MachineAdapter
 
 
 class Depot(Parts):

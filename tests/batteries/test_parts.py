@@ -17,8 +17,11 @@ import oarlock
 from oarlock.batteries import Counter, Dict, List, Locks, Parts, Queue, Set
 from oarlock.errors import UsageError
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import Command, MachineAdapter, at, encode_call, name_of_part, run_query
+from oarlock.machine import Command, at
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
+from oarlock.machine.parts import name_of_part
+from oarlock.machine.values.calls import encode_call, run_query
 from tests.batteries.restoring import restored
 from tests.machine.snapshots.test_snapshot import apply as apply_calls
 from tests.machine.snapshots.test_snapshot import copied

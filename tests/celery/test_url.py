@@ -21,7 +21,7 @@ app.amqp
 from kombu.serialization import registry
 
 loaded = {each for each in sys.modules if each.startswith("oarlock.") and sys.modules[each].__spec__.origin}
-assert loaded == {"oarlock._exports", "oarlock._kombu", "oarlock._moved"}
+assert loaded == {"oarlock._exports", "oarlock._kombu"}
 assert "oarlock" not in registry._encoders
 app.send_task("greet")
 """

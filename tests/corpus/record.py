@@ -20,10 +20,11 @@ import msgspec
 
 import oarlock
 from oarlock.library.named.client.values import Values
-from oarlock.machine import encode_close, encode_in_session, encode_keep_alive, encode_open
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, LOCKS, encode_enable
+from oarlock.machine.built_in.sessions import encode_close, encode_keep_alive, encode_open
 from oarlock.machine.declare import level_of
 from oarlock.machine.levels import LEVEL
+from oarlock.machine.values.calls import encode_in_session
 from tests.corpus.replay import DIRECTORY, SUFFIX, Member, Step, save
 
 encode = msgspec.msgpack.encode

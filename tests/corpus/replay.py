@@ -19,7 +19,8 @@ from zlib import crc32
 import msgspec
 
 import oarlock
-from oarlock.machine import Command, MachineAdapter
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.values.calls import decode_call
 

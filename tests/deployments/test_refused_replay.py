@@ -8,7 +8,9 @@ import pytest
 import oarlock
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import DIRECTORY, read_checksums
-from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call
 
 
 class Till(oarlock.StateMachine):

@@ -13,7 +13,9 @@ import pytest
 from oarlock.errors import Busy, IncompatibleCode, OarlockError
 from oarlock.library.consistency.repair import Repair
 from oarlock.library.consistency.replica_check import ReplicaCheck
-from oarlock.machine import CaptureFailed, Machine, MachineAdapter, StateMachine, command, encode_call
+from oarlock.machine import CaptureFailed, Machine, StateMachine, command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call
 from oarlock.raft.types import Change
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder

@@ -21,7 +21,9 @@ from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_files import ChecksumFiles, RecordedChecksums, read_checksums
 from oarlock.library.consistency.replay_check import ReplayCheck, state_sums
 from oarlock.library.member import snapshot_timing
-from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call
 from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
 from tests.crash_images import copy_running

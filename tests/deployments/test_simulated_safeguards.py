@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from oarlock.library.consistency import replica_rules
 from oarlock.library.consistency.repair import Repair
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.graph import Checksums
 from oarlock.machine.snapshots import state_sums
 from oarlock.sim.plan import draw

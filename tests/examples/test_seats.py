@@ -13,7 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call
 from oarlock.server.processes import PortReservation
 from tests.polling import PATIENCE
 

@@ -11,7 +11,7 @@ import oarlock
 from oarlock.flask import FlaskMachine
 from oarlock.library.builds.identity import identify_build
 from oarlock.library.versions.code_identity import survey_code
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 
 
 class Lazy(FlaskMachine):

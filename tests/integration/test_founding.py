@@ -77,7 +77,7 @@ async def test_a_founding_member_names_the_missing_ones_and_can_be_stopped(tmp_p
 
 
 async def test_two_of_three_members_can_found_a_cluster_if_the_check_is_disabled(tmp_path: Path) -> None:
-    cluster = ProcessCluster(tmp_path, flags=(*UNSYNCED, "--unsafe-skip-founding-check"))
+    cluster = ProcessCluster(tmp_path, flags=(*UNSYNCED, "--unsafe-skip-bootstrap-check"))
     try:
         for member in cluster.members[:2]:
             member.start()

@@ -28,7 +28,8 @@ from oarlock.library import large_captures
 from oarlock.library.backup_file import read_backup
 from oarlock.library.consistency import replica_check
 from oarlock.library.shared.messages import _different_field
-from oarlock.machine import CaptureFailed, MachineAdapter
+from oarlock.machine import CaptureFailed
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.raft import snapshot_permits
 from oarlock.server.processes import PortReservation
 from tests.library.large_shop import LARGE, STAGES, Shop, faults

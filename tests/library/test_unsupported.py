@@ -11,7 +11,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, List
 from oarlock.client import Client
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.codec import Codec
 from oarlock.machine.values.calls import spec_of
 

@@ -10,7 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oarlock.errors import CommandFailed, IncompatibleCode, UsageError
-from oarlock.machine import Command, MachineAdapter, StateMachine, command, encode_call
+from oarlock.machine import Command, StateMachine, command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call
 
 
 class Account(StateMachine):
@@ -150,22 +152,3 @@ class Stored(Account):
 
     def restore(self, state: int) -> None:
         self.balance = state
-
-
-def test_the_state_at_an_index_is_that_before_the_next_command() -> None:
-    machine = MachineAdapter(Stored())
-    assert machine.state_at(2) is None
-    pays = [Command(index, 1, encode_call(Stored.pay_in, (index,), {})) for index in (1, 2, 3)]
-    machine.apply(pays, 3)
-    assert machine.state_at(2) == msgspec.msgpack.encode(1 + 2)
-
-
-def test_a_snapshot_that_skips_an_index_leaves_no_state_of_it() -> None:
-    """Otherwise, the state after the snapshot would be compared with that of other members before it."""
-    machine = MachineAdapter(Stored())
-    assert machine.state_at(2) is None
-    source = MachineAdapter(Stored())
-    source.apply([Command(1, 1, encode_call(Stored.pay_in, (100,), {}))], 9)
-    machine.install(machine.prepare(source.capture().chunks()), 9)
-    machine.apply([Command(10, 1, encode_call(Stored.pay_in, (1,), {}))], 10)
-    assert machine.state_at(2) is None

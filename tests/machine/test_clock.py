@@ -9,8 +9,9 @@ from pydantic import BaseModel, field_validator
 
 import oarlock
 from oarlock.errors import CommandFailed, UsageError
-from oarlock.machine import Command, MachineAdapter, StateMachine, at, encode_call, run_query
-from oarlock.machine.values.calls import Call, decode_call, encode_decoded
+from oarlock.machine import Command, StateMachine, at
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import Call, decode_call, encode_call, encode_decoded, run_query
 
 
 class Diary(StateMachine):

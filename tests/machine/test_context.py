@@ -18,9 +18,10 @@ import pytest
 import oarlock
 import oarlock.sync
 from oarlock.batteries import Dict
-from oarlock.machine import MachineAdapter, encode_call
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.clock import QueryClock
+from oarlock.machine.values.calls import encode_call
 from oarlock.server.processes import HOST, PortReservation
 from tests.machine.snapshots.test_snapshot import apply, copied
 from tests.polling import PATIENCE

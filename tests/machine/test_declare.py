@@ -12,16 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oarlock.errors import IncompatibleCode, UsageError
-from oarlock.machine import (
-    Command,
-    MachineAdapter,
-    StateMachine,
-    command,
-    encode_call,
-    encode_in_session,
-    query,
-    run_query,
-)
+from oarlock.machine import Command, StateMachine, command, query
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call, encode_in_session, run_query
 
 if TYPE_CHECKING:
     from fractions import Fraction as OnlyForTheTypeChecker

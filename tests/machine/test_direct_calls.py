@@ -7,8 +7,9 @@ import contextlib
 import pytest
 
 import oarlock
-from oarlock.machine import MachineAdapter, encode_call
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.ports import Command
+from oarlock.machine.values.calls import encode_call
 from oarlock.server.processes import PortReservation
 
 

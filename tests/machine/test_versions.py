@@ -11,7 +11,9 @@ import pytest
 
 import oarlock
 from oarlock import CommandFailed, IncompatibleCode, StateMachine, UsageError, WrongVersion, command, upgrade
-from oarlock.machine import Command, MachineAdapter, at_version, encode_call
+from oarlock.machine import Command, at_version
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call
 from oarlock.machine.versions import encode_switch, mark_of
 
 

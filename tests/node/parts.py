@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
-from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.machine import StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings
 from oarlock.raft import Config

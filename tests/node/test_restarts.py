@@ -114,7 +114,7 @@ async def test_the_old_address_of_a_name_is_not_dialed(site: Site, caplog: pytes
     (c,) = await site.serve(site.replica("c", "new", join=site.ip["a"], peer_url=site.ip["d"]))
     await site.stop()
     caplog.clear()
-    (other,) = await site.serve(site.replica("x", initial_cluster={"x": site.ip["c"]}, token="other"))
+    (other,) = await site.serve(site.replica("x", initial_cluster={"x": site.ip["c"]}, cluster_token="other"))
     # A start ends only after each address of each peer has been tried.
     await site.serve(*(site.replica(name, initial_cluster=site.founders) for name in "ab"))
     assert f"at {site.ip['d']} is unreachable" in caplog.text

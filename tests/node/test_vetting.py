@@ -18,7 +18,7 @@ from oarlock.raft.messages import AppendEntries, AppendEntriesReply, PreVote, Re
 from oarlock.raft.types import Configuration, Entry, EntryKind, HardState, Member
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
-from oarlock.transport import Founding, TcpTransport
+from oarlock.transport import TcpTransport
 from oarlock.wire.handshake import (
     Hello,
     HelloAccepted,
@@ -32,9 +32,17 @@ from tests.polling import until
 from tests.transport.test_tcp import closing, member_of
 
 
+class OfVoter(Vetting):
+    """Introduces its member as a voter, although most of these tests give it no configuration."""
+
+    def introduce(self, hello: Hello) -> Hello:
+        return replace(super().introduce(hello), learner=False)
+
+
 async def member(node_id: int, founders: Iterable[int] = ()) -> tuple[TcpTransport, Vetting]:
     transport = TcpTransport(77, node_id, listen=[("127.0.0.1", 0)], random=Random(node_id))
-    vetting = Founding(Incarnations(None, {*founders} - {node_id}), transport, patience=60)
+    history = HistoryTracker(node_id, History(77))
+    vetting = OfVoter(Incarnations(None, {*founders} - {node_id}), transport, history, patience=60)
     await transport.start()
     return transport, vetting
 

@@ -22,11 +22,10 @@ from oarlock.library.named.state.steps import STEPS_MAX, LoggedStep
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, VERSION, Connect, frame
 from oarlock.library.serving import connection, listener, service, waits
-from oarlock.machine import encode_call
 from oarlock.machine.built_in import lock_table, sessions
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable
-from oarlock.machine.values.calls import DEPTH_MAX
+from oarlock.machine.values.calls import DEPTH_MAX, encode_call
 from oarlock.monitoring import listener as monitoring
 from oarlock.raft import membership
 from oarlock.server.processes import HOST

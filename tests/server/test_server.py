@@ -325,21 +325,20 @@ async def test_a_member_without_a_quorum_is_alive_but_not_healthy(settings: Sett
         ports.close()
 
 
-@pytest.mark.parametrize("route", ["/events", "/turning-points"])
-async def test_a_page_has_the_cluster_events_without_keys_and_values(settings: Settings, route: str) -> None:
+async def test_a_page_has_the_cluster_events_without_keys_and_values(settings: Settings) -> None:
     server = Server(settings)
     await server.start()
     try:
         port = settings.listen_client[0].port
         put = b'{"key": "c2VjcmV0", "value": "c2VjcmV0"}'
         await asyncio.to_thread(urlopen, f"http://{HOST}:{port}/v3/kv/put", put, 60)
-        status, body = await http_get(port, route)
+        status, body = await http_get(port, "/events")
         history = msgspec.json.decode(body, type=EventHistory)
         assert (status, history.id) == (200, f"{server.node_id:x}")
         assert any("was elected leader" in point.text for point in history.points)
         assert b"secret" not in body
         assert b"c2VjcmV0" not in body
-        body = (await http_get(port, f"{route}?since={history.mark}"))[1]
+        body = (await http_get(port, f"/events?since={history.mark}"))[1]
         newest = max(point.changed for point in history.points)
         assert all(point.changed > newest for point in msgspec.json.decode(body, type=EventHistory).points)
     finally:

@@ -21,8 +21,8 @@ def load(*arguments: str, **environment: str) -> Settings:
     return load_settings(arguments, environment)
 
 
-@pytest.mark.parametrize("flag", ["unsafe-skip-bootstrap-check", "unsafe-skip-founding-check"])
-def test_the_bootstrap_check_is_skipped_by_either_name_of_its_flag(flag: str, tmp_path: Path) -> None:
+def test_the_bootstrap_check_is_skipped_by_a_flag_a_file_or_a_variable(tmp_path: Path) -> None:
+    flag = "unsafe-skip-bootstrap-check"
     (file := tmp_path / "oarlock.yaml").write_text(f"{flag}: yes\n")
     for settings in (
         load(f"--{flag}", "--name", "a"),

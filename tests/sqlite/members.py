@@ -9,10 +9,12 @@ from typing import Any
 
 import oarlock
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.levels import LEVEL, Since
+from oarlock.machine.values.calls import encode_call
 
 
 class Script(oarlock.SqliteMachine):

@@ -17,8 +17,10 @@ import oarlock
 from oarlock import DiskFailure, DiskFull, IncompatibleCode, StorageError
 from oarlock.batteries import Counter
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.machine import CaptureFailed, encode_in_session, encode_open
+from oarlock.machine import CaptureFailed
 from oarlock.machine.backends.bytes import apply_inline
+from oarlock.machine.built_in.sessions import encode_open
+from oarlock.machine.values.calls import encode_in_session
 from oarlock.machine.versions import NewerVersion, encode_switch
 from oarlock.sqlite.checksums import add_checksums
 from tests.platforms import not_on_windows

@@ -11,8 +11,8 @@ import pytest
 
 from oarlock.errors import UsageError
 from oarlock.raft.types import Configuration, Member
-from oarlock.transport import TcpTransport, ask_to_join, invitation_for
-from oarlock.transport.joining import RetryLater
+from oarlock.transport import TcpTransport
+from oarlock.transport.joining import RetryLater, ask_to_join, member_for
 from oarlock.wire.framing import FrameKind, encode_frame
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, JoinResponse, encode_handshake
 from tests.transport.test_tcp import closing, member_of, started
@@ -47,7 +47,7 @@ def join(*urls: str, name: str = "") -> Join:
 def test_server_is_identified_by_any_of_its_urls_or_without_urls_by_its_name(
     question: Join, member_id: int
 ) -> None:
-    assert invitation_for(CONFIGURATION, 77, question) == JoinResponse(77, member_id, MEMBERS)
+    assert member_for(CONFIGURATION, question).id == member_id
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,6 @@ def test_server_is_identified_by_any_of_its_urls_or_without_urls_by_its_name(
         (join(name="nobody"), "no member with the name 'nobody'"),
         (join(name="twin"), "several members with the name 'twin': 6, 7"),
         (join("http://host-6:2380", "http://host-7:2380"), "several members"),
-        (join("http://127.0.0.1:2380"), "member 1 is a voter already"),
         (join("http://" + "x" * 50 + "/path"), "there is no port"),
         (join("not a url"), "not a url"),
         (join(), "neither a peer URL nor a name"),
@@ -66,7 +65,7 @@ def test_server_is_identified_by_any_of_its_urls_or_without_urls_by_its_name(
     ],
 )
 def test_server_that_cannot_be_invited_is_told_why(question: Join, reason: str) -> None:
-    answer = invitation_for(CONFIGURATION, 77, question)
+    answer = member_for(CONFIGURATION, question)
     assert isinstance(answer, HelloRejected)
     assert reason in answer.reason
     assert len(answer.reason) <= 500
@@ -75,9 +74,16 @@ def test_server_that_cannot_be_invited_is_told_why(question: Join, reason: str) 
 @asynccontextmanager
 async def cluster(configuration: Configuration = CONFIGURATION) -> AsyncIterator[TcpTransport]:
     """Start member 1 of cluster 77, which answers joins."""
+
+    def answer(question: Join) -> JoinResponse | HelloRejected:
+        found = member_for(configuration, question)
+        return (
+            found if isinstance(found, HelloRejected) else JoinResponse(77, found.id, configuration.members)
+        )
+
     transport = await started(77, 1)
     async with closing(transport):
-        transport.answer_joins(lambda question: invitation_for(configuration, 77, question))
+        transport.answer_joins(answer)
         yield transport
 
 
@@ -123,12 +129,12 @@ async def test_refusal_has_the_answer_of_every_address(gone: str) -> None:
 
 
 async def test_a_refusal_is_not_final_for_a_lost_member_while_others_may_replace_it(gone: str) -> None:
-    async with cluster() as older:  # it answers as a member of a release that cannot replace any
-        voter = ONE.peer_urls
-        with pytest.raises(ConnectionError, match="is a voter already"):
-            await ask_to_join([url_of(older), gone], voter, "", lost=True)
-        with pytest.raises(UsageError, match="is a voter already"):
-            await ask_to_join([url_of(older)], voter, "", lost=True)
+    async with cluster() as one:
+        unknown = ["http://10.9.9.9:2380"]
+        with pytest.raises(ConnectionError, match="no member with the peer URL"):
+            await ask_to_join([url_of(one), gone], unknown, "", lost=True)
+        with pytest.raises(UsageError, match="no member with the peer URL"):
+            await ask_to_join([url_of(one)], unknown, "", lost=True)
 
 
 async def test_unreachable_members_are_a_connection_error_and_no_usage_error(gone: str) -> None:

@@ -14,7 +14,7 @@ from oarlock.batteries.locks import Holder, Locks
 from oarlock.batteries.priority_queue import PriorityQueue
 from oarlock.batteries.queue import Queue, Task
 from oarlock.batteries.sets import Set
-from oarlock.machine import Parts
+from oarlock.machine.parts import Parts
 
 __all__ = [
     "Battery",

@@ -18,7 +18,8 @@ from oarlock.errors import CorruptSnapshot, StorageError
 from oarlock.host.clock import monotonic
 from oarlock.host.files import open_descriptor, remove, replace
 from oarlock.library.large_captures import LargeCaptures
-from oarlock.machine import Capture, CaptureFailed, MachineAdapter
+from oarlock.machine import Capture, CaptureFailed
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.captures import Captures
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.raft.types import Snapshot

@@ -20,7 +20,7 @@ import msgspec
 from oarlock.machine.built_in.extensions import BUILT_IN
 
 if TYPE_CHECKING:  # A client uses this module, and loads no adapter.
-    from oarlock.machine import MachineAdapter
+    from oarlock.machine.adapter import MachineAdapter
 
 
 class StateChange(msgspec.Struct, frozen=True):

@@ -20,7 +20,7 @@ from oarlock.errors import (
     WrongVersion,
     with_code,
 )
-from oarlock.machine import Refused
+from oarlock.machine.built_in.sessions import Refused
 from oarlock.machine.lost_commands import pause_after
 
 ATTEMPT_SECONDS = 2.0

@@ -18,7 +18,8 @@ from oarlock.library.membership import change_with_new_voters, id_of, ids_of, ne
 from oarlock.library.recipes.lease import ABANDON_SECONDS
 from oarlock.library.requests import Requests
 from oarlock.library.session import Session, check_session_numbers
-from oarlock.machine import Machine, StateMachine, encode_open
+from oarlock.machine import Machine, StateMachine
+from oarlock.machine.built_in.sessions import encode_open
 from oarlock.raft.types import Change
 
 M = TypeVar("M", bound=StateMachine | Machine)

@@ -47,7 +47,7 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
     def of(
         cls,
         name: str,
-        token: str,
+        token: str | None,
         initial_cluster: Mapping[str, str] | str | None,
         join: str | Sequence[str] | None,
         peer_url: str | None,
@@ -59,6 +59,7 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
             raise UsageError("give either initial_cluster, to bootstrap a cluster, or join, to join one")
         if not name:
             raise UsageError("name must not be empty")
+        token = DEFAULT_TOKEN if token is None else token
         urls = () if join is None else _join_urls(join)
         if initial_cluster is None:
             if peer_url is None:
@@ -152,13 +153,6 @@ def own_peer_url(join: str | Sequence[str], listen: str | None) -> str:
             "this member cannot tell its own address: give peer_url, the URL at which the others reach it"
         )
     return str(own._replace(host=host))
-
-
-def either_token(token: str, cluster_token: str | None) -> str:
-    """Return the cluster token, which a program may pass under two names. Raises `UsageError`."""
-    if cluster_token is not None and token not in (DEFAULT_TOKEN, cluster_token):
-        raise UsageError("token is an older name of cluster_token: give only cluster_token")
-    return token if cluster_token is None else cluster_token
 
 
 def member_id(token: str, name: str) -> int:

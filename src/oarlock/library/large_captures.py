@@ -26,7 +26,8 @@ from oarlock.host.memory import available_bytes, resident_bytes
 from oarlock.host.native_threads import has_application_threads, native_thread
 from oarlock.host.pauses import Cause, activity
 from oarlock.library import type_reference
-from oarlock.machine import Capture, CaptureFailed, MachineAdapter
+from oarlock.machine import Capture, CaptureFailed
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.ports import DeferredCapture
 from oarlock.machine.snapshots.census import Stepwise, finish

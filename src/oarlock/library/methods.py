@@ -12,7 +12,8 @@ import msgspec
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.library.results import Draft, draft_of, is_small_atom
-from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.machine import StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.declare import commands_of, kind_of, queries_of

@@ -22,7 +22,7 @@ from oarlock.library.backup.places import is_url, resolved
 from oarlock.library.backup.settings import Backups
 from oarlock.library.events import ClusterChanges
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
-from oarlock.library.identity import BootstrapArguments, either_token, own_peer_url
+from oarlock.library.identity import BootstrapArguments, own_peer_url
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.local import LocalAccess
 from oarlock.library.member.monitoring import check_health, make_collector, page_address
@@ -33,7 +33,8 @@ from oarlock.library.membership import (
 from oarlock.library.no_state import NoState
 from oarlock.library.recipes.leadership import ReplicaLeadership
 from oarlock.library.security import ServeSettings
-from oarlock.machine import Machine, MachineAdapter, StateMachine
+from oarlock.machine import Machine, StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend
 from oarlock.machine.byte_commands import is_machine, stand_in
 from oarlock.monitoring.health import Health
@@ -174,8 +175,6 @@ class Replica(ClusterHandle[M]):
             `serve_tls` defaults to `tls`. With that default, a `token_file` makes client certificates
             optional.
 
-        token, unsafe_skip_founding_check: Legacy names of `cluster_token` and `unsafe_skip_bootstrap_check`.
-
     Raises:
         UsageError: An argument is invalid, or the member would listen beyond loopback without authenticating
             its peers.
@@ -195,7 +194,6 @@ class Replica(ClusterHandle[M]):
         listen: str | None = None,
         secret: SecretArgument | None = None,
         tls: Certificates | None = None,
-        token: str = "oarlock",
         election_timeout: float | None = None,
         heartbeat_interval: float = 0.05,
         request_timeout: float | None = None,
@@ -205,7 +203,6 @@ class Replica(ClusterHandle[M]):
         snapshots: SnapshotPolicy | None = None,
         limits: RuntimeLimits | None = None,
         monitor: int | str | None = None,
-        unsafe_skip_founding_check: bool = False,
         auto_replace: bool = True,
         auto_upgrade: bool = True,
         shared: bool = False,
@@ -240,7 +237,7 @@ class Replica(ClusterHandle[M]):
             guesses_address = peer_url != listen
         add_self = bool(add_self) or bootstrap_expect is not None
         origin = BootstrapArguments.of(
-            name, either_token(token, cluster_token), initial_cluster, join, peer_url, add_self=add_self
+            name, cluster_token, initial_cluster, join, peer_url, add_self=add_self
         ).with_voters(max_voters, bootstrap_expect)
         pages = page_address(monitor)
         address = parse_peer_url(origin.peer_url if listen is None else listen)
@@ -268,7 +265,7 @@ class Replica(ClusterHandle[M]):
             tie_breaker=tie_breaker,
             policy=snapshots,
             limits=msgspec.structs.replace(limits, request_timeout=request_timeout),
-            skip_bootstrap_check=unsafe_skip_bootstrap_check or unsafe_skip_founding_check,
+            skip_bootstrap_check=unsafe_skip_bootstrap_check,
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,
             build=_checked_build(build),

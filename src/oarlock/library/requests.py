@@ -14,14 +14,14 @@ from oarlock.errors import RequestTimeout, UsageError
 from oarlock.library.access import Access, QueryCall
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job
-from oarlock.library.recipes.lock import Lock
-from oarlock.library.recipes.watch import Watch
+from oarlock.library.recipes.lock import ReplicaLock
+from oarlock.library.recipes.watch import QueryWatch
 from oarlock.library.session import TakesBytes
-from oarlock.machine import Machine, StateMachine, encode_query, name_of_part
+from oarlock.machine import Machine, StateMachine
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.byte_commands import encode_bytes
-from oarlock.machine.parts import locate
-from oarlock.machine.values.calls import MethodSignature, spec_of_command
+from oarlock.machine.parts import locate, name_of_part
+from oarlock.machine.values.calls import MethodSignature, encode_query, spec_of_command
 
 M = TypeVar("M", bound=StateMachine | Machine)
 Part = TypeVar("Part", bound=StateMachine)
@@ -222,12 +222,12 @@ class Requests(Generic[M]):
     @overload
     def watch(
         self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
-    ) -> Watch[R]: ...
+    ) -> QueryWatch[R]: ...
 
     @overload
-    def watch(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
+    def watch(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> QueryWatch[R]: ...
 
-    def watch(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> Watch[R]:
+    def watch(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> QueryWatch[R]:
         """Iterate over the results of a query: first the current result, then each changed result.
 
         Waiting needs no polling and no log entries. A slow reader skips to the latest result.
@@ -238,9 +238,9 @@ class Requests(Generic[M]):
                 show(left)
         """
         machine, prefix, method = locate(self.machine, self._prefix, query)
-        return Watch(self._access, encode_query(machine, method, args, kwargs, prefix=prefix))
+        return QueryWatch(self._access, encode_query(machine, method, args, kwargs, prefix=prefix))
 
-    def lock(self, name: str, *, ttl: Duration = 30.0, timeout: Duration | None = None) -> Lock:
+    def lock(self, name: str, *, ttl: Duration = 30.0, timeout: Duration | None = None) -> ReplicaLock:
         """Return a distributed lock. Use it with `async with`, or pass a job to its `run` method.
 
         Waiters get the lock in FIFO order, and a held lock is renewed automatically. If the lock is lost, the
@@ -259,16 +259,16 @@ class Requests(Generic[M]):
                 await write_report(fencing_token=held.token)
         """
         table = self if isinstance(self.machine, Locks) else self._built_in_locks()
-        return Lock(table, name, 1, ttl, timeout, self._access.new_owner)
+        return ReplicaLock(table, name, 1, ttl, timeout, self._access.new_owner)
 
     def semaphore(
         self, name: str, permits: int, *, ttl: Duration = 30.0, timeout: Duration | None = None
-    ) -> Lock:
+    ) -> ReplicaLock:
         """Return a built-in lock that up to `permits` owners can hold at once. See `lock`.
 
         All concurrent users of a name must pass the same `permits`; otherwise, they get `CommandFailed`.
         """
-        return Lock(self._built_in_locks(), name, permits, ttl, timeout, self._access.new_owner)
+        return ReplicaLock(self._built_in_locks(), name, permits, ttl, timeout, self._access.new_owner)
 
     def take(
         self: HasQueue[T],

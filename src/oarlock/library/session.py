@@ -32,17 +32,11 @@ from oarlock.host.concurrency.relay import relay
 from oarlock.host.concurrency.slots import Slots
 from oarlock.library.access import Decode
 from oarlock.library.exactly_once import Attempts
-from oarlock.machine import (
-    OUTSTANDING_MAX,
-    Machine,
-    StateMachine,
-    encode_close,
-    encode_keep_alive,
-    name_of_part,
-)
+from oarlock.machine import Machine, StateMachine
 from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.built_in.sessions import OUTSTANDING_MAX, encode_close, encode_keep_alive
 from oarlock.machine.byte_commands import encode_bytes
-from oarlock.machine.parts import locate
+from oarlock.machine.parts import locate, name_of_part
 from oarlock.machine.values.calls import decode_call, encode_decoded, spec_of_command
 
 M = TypeVar("M", bound=StateMachine | Machine)

@@ -10,7 +10,7 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 from zlib import crc32
 
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.snapshots.contents import file_of, globals_of, is_installed, package_of
 
 _NOT_FOLLOWED = {"oarlock", *sys.stdlib_module_names} - {"__main__"}

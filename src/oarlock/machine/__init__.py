@@ -13,9 +13,6 @@ cluster clock) and `parts` (nested state machines). The other packages describe 
 command can affect. `context` fixes the context variables with which the application's code runs.
 `direct_calls` and `fingerprints` detect bugs of the application, and `tracebacks` keeps failures from holding
 memory. `byte_commands` has what callers need of a `Machine`, and `lost_commands` how soon they retry.
-
-These exports are legacy: `Parts`, `MachineAdapter`, `OUTSTANDING_MAX`, `Refused`, `check_method`,
-`name_of_part`, `prepare_query`, `run_query` and the `encode_` functions.
 """
 
 from __future__ import annotations
@@ -25,72 +22,38 @@ from typing import TYPE_CHECKING
 from oarlock._exports import export_lazily
 
 if TYPE_CHECKING:
-    from oarlock.machine.adapter import MachineAdapter
-    from oarlock.machine.built_in.sessions import (
-        OUTSTANDING_MAX,
-        Refused,
-        encode_close,
-        encode_keep_alive,
-        encode_open,
-    )
     from oarlock.machine.clock import at, now
-    from oarlock.machine.declare import StateMachine, after_restore, check_method, command, query, upgrade
-    from oarlock.machine.parts import Parts, name_of_part
+    from oarlock.machine.declare import StateMachine, after_restore, command, query, upgrade
     from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Machine, TakesLong
     from oarlock.machine.topics import topic
-    from oarlock.machine.values.calls import (
-        encode_call,
-        encode_in_session,
-        encode_query,
-        prepare_query,
-        run_query,
-    )
     from oarlock.machine.versions import at_version, machine_version
 else:
     export_lazily(
         __name__,
         {
-            ".built_in.sessions": "OUTSTANDING_MAX Refused encode_close encode_keep_alive encode_open",
             ".clock": "at now",
-            ".declare": "StateMachine after_restore check_method command query upgrade",
-            ".adapter": "MachineAdapter",
-            ".parts": "Parts name_of_part",
+            ".declare": "StateMachine after_restore command query upgrade",
             ".ports": "Capture CaptureFailed Command InThread Machine TakesLong",
             ".topics": "topic",
-            ".values.calls": "encode_call encode_in_session encode_query prepare_query run_query",
             ".versions": "at_version machine_version",
         },
     )
 
 __all__ = [
-    "OUTSTANDING_MAX",
     "Capture",
     "CaptureFailed",
     "Command",
     "InThread",
     "Machine",
-    "MachineAdapter",
-    "Parts",
-    "Refused",
     "StateMachine",
     "TakesLong",
     "after_restore",
     "at",
     "at_version",
-    "check_method",
     "command",
-    "encode_call",
-    "encode_close",
-    "encode_in_session",
-    "encode_keep_alive",
-    "encode_open",
-    "encode_query",
     "machine_version",
-    "name_of_part",
     "now",
-    "prepare_query",
     "query",
-    "run_query",
     "topic",
     "upgrade",
 ]

@@ -9,7 +9,6 @@ import msgspec
 
 from oarlock.caching import cached_property
 from oarlock.errors import Busy, with_code
-from oarlock.machine._compat import state_at
 from oarlock.machine.backends.base import Backend, Upgrades
 from oarlock.machine.backends.bytes import BytesBackend
 from oarlock.machine.backends.objects import ObjectBackend
@@ -310,14 +309,6 @@ class MachineAdapter:
     def capture_state_steps(self) -> Stepwise[Checkable | None]:
         """Like `capture_state`, in the way of `capture_steps`."""
         return self._captures.state_steps()
-
-    def state_at(self, index: int) -> bytes | None:
-        """Return the encoded state as of a log index, without the client sessions. Raises `CaptureFailed`.
-
-        If the index has not been applied yet, return None, and save the state at that index for a later call.
-        Also return None for a past index whose state was not saved.
-        """
-        return state_at(self, index)
 
     def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         """Decode a snapshot. Raises `StorageError` if the snapshot does not match the machine's class."""

@@ -245,7 +245,7 @@ def commands_of(machine: type) -> dict[str, Callable[..., Any]]:
         defined = [base.__dict__[name] for base in machine.__mro__ if name in base.__dict__]
         if "command" not in map(kind_of, defined):
             continue
-        # compat-api: 0.1. A subclass may already use the name of a method that its battery has gained since.
+        # compat-data: 0.1. The log of a subclass may use the name of a method that its battery gained later.
         marked = {kind_of(each) for each in defined if each is defined[0] or not hasattr(each, _EXTENSION)}
         if "command" not in marked:
             continue

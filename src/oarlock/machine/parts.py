@@ -24,7 +24,7 @@ _KEEP_THE_PART = "let that method change the part itself, as with `clear`"
 
 
 class Parts(StateMachine):
-    """Legacy base class of state machines that consist of nested state machines, which are called parts.
+    """Base class of state machines that consist of nested state machines, which are called parts.
 
     ::
 
@@ -41,8 +41,8 @@ class Parts(StateMachine):
                 self.stock[item] -= 1
 
     All state must be kept in the parts, which need no annotations. A part is a battery, or any state machine
-    that annotates its attributes or has the methods `snapshot` and `restore`. For a new class, use
-    `StateMachine`, which can have annotated parts, and other attributes beside them.
+    that annotates its attributes or has the methods `snapshot` and `restore`. A plain
+    `StateMachine` can have annotated parts instead, and other attributes beside them.
     """
 
     def __setattr__(self, name: str, value: Any) -> None:

@@ -94,7 +94,7 @@ class StatusPages:
             return self._check(checks, parse_qs(url.query, keep_blank_values=True))
         if url.path == "/status":
             return 200, _JSON, msgspec.json.encode(replace(self._replica.status(), alarms=self._alarms()))
-        if url.path in ("/events", "/turning-points"):  # compat-api: 0.1 only has the second route
+        if url.path == "/events":
             since = parse_qs(url.query).get("since", [""])[-1]
             return 200, _JSON, msgspec.json.encode(self._replica.turning_points(since))
         if url.path == "/version":

@@ -95,10 +95,6 @@ class RecoveredMember(msgspec.Struct, frozen=True):
     """How and when the member's cluster was created; None if the data is from release 0.1."""
 
 
-Survivor = RecoveredMember  # compat-api: 0.1
-"""A legacy name of `RecoveredMember`."""
-
-
 def recover(
     data_dir: Path | str, *, force: bool = False, dry_run: bool = False, peer_urls: str | Sequence[str] = ()
 ) -> RecoveredMember:

@@ -228,9 +228,6 @@ class CompactedPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     term: Term = 0
 
 
-LogBase = CompactedPrefix  # compat-api: 0.1, for custom storages
-
-
 class SkippedEntries(msgspec.Struct, frozen=True):
     """Stored entries that are not loaded at startup, because the state machine or a snapshot covers them."""
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from oarlock.errors import Busy, NoRoom, OarlockError, RequestError, Stopped, UsageError
+from oarlock.errors import Busy, OarlockError, OutOfSpace, RequestError, Stopped, UsageError
 from oarlock.machine import Machine
 from oarlock.machine.execution.on_leader.executor import may_overtake
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
@@ -76,7 +76,7 @@ class Runtime:
         host: this process's clock, threads and randomness.
         founding: the vetting check, which decides when this member may participate. Without one, the member
             participates immediately.
-        refuse_when_full: whether commands fail with `NoRoom` while the disk is full. Otherwise, they wait.
+        refuse_when_full: whether commands fail with `OutOfSpace` while the disk is full, or wait.
         backlog_seconds: how long a command may outlast its timeout while a slow link is making progress. This
             is for timeouts that the caller cannot choose.
 
@@ -489,7 +489,7 @@ class Runtime:
             if not self._closed and self._proposals.join(data, on_done, request, seconds, only_in):
                 return  # the rest was done for the first proposal of its bundle
             if self._refuse_when_full and self._storage.blocked:
-                raise NoRoom("the disk of this member is full")
+                raise OutOfSpace("the disk of this member is full")
             ready_loop = self._running()
             self.check_state()
             raft = ready_loop.raft

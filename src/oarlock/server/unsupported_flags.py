@@ -80,9 +80,8 @@ REJECTED: dict[str, tuple[set[str], str]] = {
 RENAMED: dict[str, str] = {
     "experimental-corrupt-check-time": "corrupt-check-time",
     "experimental-watch-progress-notify-interval": "watch-progress-notify-interval",
-    "unsafe-skip-founding-check": "unsafe-skip-bootstrap-check",  # compat-api: 0.1
 }
-"""Maps deprecated flag names, which still work, to their current names."""
+"""Maps the names that etcd has deprecated, which still work, to their current names."""
 
 _BOOLEANS = """
 initial-election-tick-advance pre-vote memory-mlock experimental-memory-mlock

@@ -15,7 +15,7 @@ from oarlock.library.named.client import consumer
 from oarlock.library.named.client.unknown_fields import partial_values
 from oarlock.library.recipes import lease
 from oarlock.library.recipes.job import Job
-from oarlock.library.recipes.lock import Lock
+from oarlock.library.recipes.lock import ReplicaLock
 from oarlock.library.remote.client import RemoteAccess, from_environment
 from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.remote.settings import find_endpoints
@@ -90,7 +90,7 @@ class InMemoryMember:
         if not (owners := await table.query(LockTable.holders, name)):
             raise UsageError(f"nobody holds the lock {name!r}")
         for each in self._leases:
-            if isinstance(each, Lock) and each.owner in owners:
+            if isinstance(each, ReplicaLock) and each.owner in owners:
                 each._ended = "the test has revoked it"
         for owner in owners:
             await table.submit(LockTable.release, name, owner)

@@ -17,10 +17,10 @@ from oarlock.host.concurrency.callbacks import call_blocking, require_blocking, 
 from oarlock.host.concurrency.termination import postponing_sigterm
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job as AsyncJob
-from oarlock.library.recipes.lock import Lock as AsyncLock
+from oarlock.library.recipes.lock import ReplicaLock as AsyncLock
 from oarlock.library.recipes.running import is_interruption
 from oarlock.library.recipes.verdicts import restart_delay
-from oarlock.library.recipes.watch import Watch as AsyncWatch
+from oarlock.library.recipes.watch import QueryWatch as AsyncWatch
 from oarlock.sync.background import unless_allowed, wait
 from oarlock.sync.held_lease import INSTEAD as INSTEAD
 from oarlock.sync.held_lease import HeldLease
@@ -45,9 +45,9 @@ class ReplicaLock(HeldLease[AsyncLock]):
     def run(self, job: Callable[[ReplicaLock], R]) -> R:
         """Run a job while holding the lock, and return its result.
 
-        This method works like `oarlock.Lock.run`, except that a blocking job cannot be cancelled. The job has
-        to call `check` on its argument before each step. If the lock is lost before the job returns, the
-        job's result is discarded, and the job is restarted when this process has the lock again.
+        This method works like `oarlock.ReplicaLock.run`, except that a blocking job cannot be cancelled. The
+        job has to call `check` on its argument before each step. If the lock is lost before the job returns,
+        the job's result is discarded, and the job is restarted when this process has the lock again.
         """
         require_blocking(job, INSTEAD)
         while True:

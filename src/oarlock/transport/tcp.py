@@ -114,7 +114,6 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._answer_joins: Callable[[Join], JoinResponse | HelloRejected] = lambda join: STARTING
         self.handshaker = Handshaker(cluster_id, node_id, self.was_removed, self.has_member_at)
         self.handshaker.process_of = lambda peer: self._links[peer].process if peer in self._links else 0
-        self.introductions = self.handshaker  # compat-api: 0.1
         self._link_settings = LinkSettings(
             self.handshaker, lambda: self._own_urls, ssl_client, random, queue_bytes_max, silence_max
         )

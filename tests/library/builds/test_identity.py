@@ -8,7 +8,7 @@ from importlib import import_module
 import pytest
 
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 
 SHOP = """
 import oarlock

@@ -15,7 +15,7 @@ import pydantic
 import oarlock
 from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.randomness_in_commands import randomness_warnings
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation
 
 

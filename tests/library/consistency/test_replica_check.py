@@ -15,7 +15,7 @@ import pytest
 import oarlock
 from oarlock.library.consistency import replica_check
 from oarlock.library.source_code import code_of, source_files
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import until, until_started
 

@@ -195,7 +195,7 @@ async def test_the_pages_need_no_thread_and_end_with_the_replica(ports: PortRese
             assert (await http_get(port, "/health"))[0] == 200
 
         await comes_true(ready)
-        for page, kind in (("/status", oarlock.Status), ("/turning-points", EventHistory)):
+        for page, kind in (("/status", oarlock.Status), ("/events", EventHistory)):
             status, body = await http_get(port, page)
             assert (status, msgspec.json.decode(body, type=kind).id) == (200, replica.status().id)
             assert b"secret" not in body

@@ -15,9 +15,10 @@ from oarlock.library.named.state import ordered_keys
 from oarlock.library.named.state.kinds import ITEM_BYTES, Keyed
 from oarlock.library.named.state.steps import LoggedStep
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.clock import CommandClock
-from oarlock.machine.values.calls import decode_call
+from oarlock.machine.values.calls import decode_call, encode_call
 from tests.machine.built_in.expiry_histories import named_value
 from tests.polling import PATIENCE
 

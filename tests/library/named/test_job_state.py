@@ -13,10 +13,12 @@ from oarlock.library.named.state.job_messages import Batch, Listed, Messages, Pa
 from oarlock.library.named.state.job_queue import History
 from oarlock.library.named.state.kinds import ITEM_BYTES
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in import timeline
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.snapshots.incremental import freeze
+from oarlock.machine.values.calls import encode_call
 from tests.machine.snapshots.format_5_jobs import CONSUMER, JOBS
 
 STATES = "waiting", "delayed", "running", "dead"

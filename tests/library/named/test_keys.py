@@ -14,7 +14,9 @@ from oarlock import sync
 from oarlock.library.named.state import kinds, ordered_keys
 from oarlock.library.named.state.ordered_keys import OrderedKeys
 from oarlock.library.named.state.structures import KEYS_MAX, Structures
-from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call
 from tests.polling import PATIENCE
 from tests.test_docs import ROOT
 

@@ -16,12 +16,14 @@ from oarlock.library.named.client.raw_calls import STORING
 from oarlock.library.named.state.operations import reads_key, rehearsal_of
 from oarlock.library.named.state.steps import Draft, LoggedStep
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.declare import commands_of, queries_of
 from oarlock.machine.levels import INITIAL_LEVEL, LEVEL, RELEASES
 from oarlock.machine.topics import scope_of
+from oarlock.machine.values.calls import encode_call
 
 METHODS = {each.__name__: each for each in (*commands_of(Structures).values(), *queries_of(Structures))}
 KEYED = {name for name in METHODS if name.startswith(("dict_", "counter_", "set_"))}

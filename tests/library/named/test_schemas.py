@@ -16,7 +16,7 @@ from oarlock.batteries import Full
 from oarlock.library.named.client.values import Values
 from oarlock.library.named.state import schemas
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from tests.machine.built_in.test_short_steps import KEYS, Member
 from tests.polling import PATIENCE
 

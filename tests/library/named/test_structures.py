@@ -29,10 +29,11 @@ from oarlock.library.named.state.kinds import ITEM_BYTES
 from oarlock.library.named.state.queue_kind import TIMESTAMP
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.serving import waits
-from oarlock.machine import Command, MachineAdapter, encode_call
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import LEVEL
 from oarlock.machine.snapshots.incremental import freeze
-from oarlock.machine.values.calls import spec_of
+from oarlock.machine.values.calls import encode_call, spec_of
 from oarlock.sync.in_memory import InMemoryMember
 from tests.library.remote.test_parts import Shop
 from tests.machine.built_in.expiry_histories import named_value

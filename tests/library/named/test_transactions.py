@@ -21,7 +21,7 @@ from oarlock.library.named.state import registry, steps
 from oarlock.library.named.state.steps import LoggedStep
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.serving import waits
-from oarlock.machine import encode_call
+from oarlock.machine.values.calls import encode_call
 from oarlock.raft.types import EntryKind
 from tests.polling import PATIENCE
 

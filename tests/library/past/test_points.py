@@ -17,7 +17,7 @@ import oarlock
 from oarlock.library.consistency import checked_machine
 from oarlock.library.past.past import Past
 from oarlock.library.versions.features import Features
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.tenure import BEGIN_TENURE
 from oarlock.machine.versions import SWITCH
 from oarlock.server.processes import HOST, PortReservation

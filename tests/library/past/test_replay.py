@@ -10,7 +10,7 @@ import pytest
 
 import oarlock
 from oarlock.library.past.past import Past
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import Replica
 from tests.crash_images import copy_running

@@ -99,7 +99,7 @@ async def test_a_semaphore_admits_as_many_as_it_has_permits(handle: Any, members
 async def test_a_job_that_loses_its_lock_is_cancelled_and_restarted(handle: Any) -> None:
     table, tokens = handle._built_in_locks(), []
 
-    async def job(held: oarlock.Lock) -> str:
+    async def job(held: oarlock.ReplicaLock) -> str:
         tokens.append(held.token)
         if len(tokens) == 1:
             await table.submit(LockTable.release, "job", held.owner)  # as if it had expired

@@ -18,7 +18,8 @@ from oarlock.library.remote import endpoints as endpoints_module
 from oarlock.library.remote.failures import Failure, known_to
 from oarlock.library.remote.messages import Query, Submit, WriteSnapshot
 from oarlock.library.serving import connection, listener
-from oarlock.machine import encode_call, encode_close, encode_open
+from oarlock.machine.built_in.sessions import encode_close, encode_open
+from oarlock.machine.values.calls import encode_call
 from oarlock.runtime.runtime import Runtime
 from oarlock.tls.authority import Authority
 from oarlock.transport import parse_peer_url
@@ -157,7 +158,7 @@ async def test_a_client_does_not_follow_an_endpoint_into_another_cluster(members
     client = await members.connect()
     await members.stop("a")
     members.directory /= "other"
-    await members.start(token="other")
+    await members.start(cluster_token="other")
     with pytest.raises(oarlock.UsageError, match="belongs to another cluster"):
         await client.query(Office.total)
 

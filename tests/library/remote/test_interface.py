@@ -10,7 +10,7 @@ import oarlock
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote import interface
 from oarlock.library.remote.interface import Interface, interface_checksum
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from tests.library.remote.office import Members, Office
 
 

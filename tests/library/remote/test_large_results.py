@@ -19,7 +19,7 @@ from oarlock.batteries import Dict
 from oarlock.library import results
 from oarlock.library.methods import Methods
 from oarlock.library.remote.failures import Failure
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import Call, encode_query, spec_of
 from oarlock.machine.values.results import Results
 from oarlock.wire.framing import FRAME_BYTES_MAX

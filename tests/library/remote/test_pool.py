@@ -17,7 +17,7 @@ from oarlock.library.remote import lane, pool
 from oarlock.library.remote.messages import Submit
 from oarlock.library.remote.protocol import conversation
 from oarlock.library.serving import listener
-from oarlock.machine import encode_close
+from oarlock.machine.built_in.sessions import encode_close
 from oarlock.machine.values.calls import Call, decode_call, encode_call, encode_decoded, encode_in_session
 from oarlock.tls.authority import Authority
 from tests.library.remote.office import Office, Overdrawn

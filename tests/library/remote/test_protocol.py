@@ -23,7 +23,7 @@ from oarlock.library.remote.protocol.failover import Failover, Unavailable, as_h
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.protocol.survey import Survey
 from oarlock.library.remote.schema_guard import SchemaGuard
-from oarlock.machine import Refused
+from oarlock.machine.built_in.sessions import Refused
 from oarlock.machine.values.calls import decode_call
 from tests.library.remote.office import Office
 

@@ -7,7 +7,7 @@ import pytest
 import oarlock
 from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.schema_guard import SchemaGuard
-from oarlock.machine import encode_call
+from oarlock.machine.values.calls import encode_call
 
 
 def test_an_argument_with_another_name_on_the_member_is_reported_once(

@@ -8,7 +8,7 @@ import pytest
 import oarlock
 from oarlock.library.remote.failures import Failure, known_to
 from oarlock.library.remote.wire_names import MODULES, MODULES_OF_0_3, pinned_class
-from oarlock.machine import Refused
+from oarlock.machine.built_in.sessions import Refused
 from tests.library.remote.exception_samples import error_classes, label
 
 RELEASED = """

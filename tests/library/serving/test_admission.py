@@ -15,7 +15,8 @@ import oarlock
 from oarlock.library import exactly_once
 from oarlock.library.remote.messages import Cancel, GetSchema, Result, Submit, frame
 from oarlock.library.serving import admission
-from oarlock.machine import encode_in_session, encode_open
+from oarlock.machine.built_in.sessions import encode_open
+from oarlock.machine.values.calls import encode_in_session
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.builds.workload import BuildsWorkload, Till

@@ -19,7 +19,9 @@ from oarlock.batteries import Dict
 from oarlock.library.applied_commands import AppliedCommands
 from oarlock.library.remote.messages import Listen
 from oarlock.library.serving import feed
-from oarlock.machine import Command, MachineAdapter, encode_call, recent_commands
+from oarlock.machine import Command, recent_commands
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call
 from tests.library import test_replica
 from tests.library.counters import Ledger
 from tests.library.shared import test_shared

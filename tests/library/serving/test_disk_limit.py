@@ -11,8 +11,7 @@ import pytest
 
 import oarlock
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine import encode_call
-from oarlock.machine.values.calls import decode_call
+from oarlock.machine.values.calls import decode_call, encode_call
 from oarlock.storage.files import DiskUsage, RealFiles
 from tests.polling import comes_true, until
 

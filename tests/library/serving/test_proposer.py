@@ -11,8 +11,8 @@ import pytest
 from oarlock.batteries import Counter, Queue
 from oarlock.library.long_polls import ZERO
 from oarlock.library.serving import proposer, waits
-from oarlock.machine import encode_keep_alive
 from oarlock.machine.built_in.lock_table import LockTable
+from oarlock.machine.built_in.sessions import encode_keep_alive
 from tests.library.remote.office import Members
 from tests.polling import PATIENCE, until
 

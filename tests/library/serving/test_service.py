@@ -17,8 +17,8 @@ from oarlock.library.long_polls import ZERO
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import ROLLED_BACK, Heartbeat, Query, Result, Submit, Wait, WaitForLeader
 from oarlock.library.serving import connection, listener
-from oarlock.machine import encode_open
 from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.built_in.sessions import encode_open
 from tests.library.remote.raw import RawClient
 from tests.polling import PATIENCE, until
 

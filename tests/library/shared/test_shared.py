@@ -196,7 +196,7 @@ async def test_workers_share_a_member_and_get_its_answers_with_their_types(machi
         with pytest.raises(oarlock.UsageError, match="no member 'z'"):
             await one.remove("z")
 
-        later = machine.replica(token="other")
+        later = machine.replica(cluster_token="other")
         with pytest.raises(oarlock.UsageError, match="another value of token"):
             await later.start()
         await later.close()

@@ -19,7 +19,7 @@ from oarlock import sync
 from oarlock.batteries import Counter, Dict, Parts, Queue
 from oarlock.cli import main
 from oarlock.library.consistency import replica_check
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 
 PATIENCE = 60
 progress = SimpleNamespace(count=0)

@@ -9,7 +9,8 @@ import pytest
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.library.versions import code_rules as rules
 from oarlock.library.versions.code_rules import MemberCode, Obstacle, ReplayDiffers
-from oarlock.machine import MachineAdapter, StateMachine, command
+from oarlock.machine import StateMachine, command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.machine.versions import NewerVersion

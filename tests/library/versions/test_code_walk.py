@@ -119,7 +119,7 @@ def rounded(value, *, digits=2): return round(value, digits) if value in {0.1, 0
 """
 PROGRAM = """
 import dataclasses, oarlock, tariffs
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 try:
     from oarlock.library.builds.identity import identify_build
     from oarlock.library.versions import code_identity

@@ -18,7 +18,8 @@ import msgspec
 
 from oarlock.batteries import Counter, Dict, Parts, PriorityQueue, Set
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import Command, MachineAdapter, StateMachine, command
+from oarlock.machine import Command, StateMachine, command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.clock import QueryClock
 
 try:

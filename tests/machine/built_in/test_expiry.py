@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from oarlock.batteries import intake
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in import timeline
 from oarlock.machine.built_in.deadlines import Unexpired
 from oarlock.machine.built_in.timeline import Run, Timeline

@@ -11,19 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from oarlock.errors import Busy, CommandFailed, IncompatibleCode, SessionExpired, UsageError
-from oarlock.machine import (
-    Command,
-    MachineAdapter,
-    Refused,
-    StateMachine,
-    command,
-    encode_call,
-    encode_close,
-    encode_keep_alive,
-    encode_open,
-)
+from oarlock.machine import Command, StateMachine, command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in import sessions
-from oarlock.machine.values.calls import Call
+from oarlock.machine.built_in.sessions import Refused, encode_close, encode_keep_alive, encode_open
+from oarlock.machine.values.calls import Call, encode_call
 from tests.settings import scaled
 
 

@@ -18,7 +18,8 @@ import pytest
 from oarlock.batteries import Counter, Dict, List, Parts, Queue, Set
 from oarlock.library.consistency.extension_checksums import extension_sums
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine import Command, MachineAdapter, StateMachine, command
+from oarlock.machine import Command, StateMachine, command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.clock import QueryClock
 
 MANY = 20_000

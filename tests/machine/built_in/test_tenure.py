@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 import oarlock
-from oarlock.machine import Command, MachineAdapter
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import ChunkSource
 from oarlock.machine.built_in.tenure import Build, Tenure, encode_tenure, stamped
 from oarlock.machine.dispatcher import Dispatcher

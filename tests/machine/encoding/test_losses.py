@@ -12,9 +12,9 @@ import pytest
 import oarlock
 from oarlock.library.named.client.unknown_fields import partial_values
 from oarlock.library.named.client.values import Values
-from oarlock.machine import encode_call
 from oarlock.machine.snapshots import cursor, reader
 from oarlock.machine.snapshots.census import Slicing
+from oarlock.machine.values.calls import encode_call
 from tests.machine.evolution import edits
 from tests.machine.evolution.edits import HARMLESS, KEPT, REFUSED, Edit, Version, data, model, validator
 from tests.machine.snapshots.test_snapshot import apply

@@ -16,10 +16,10 @@ from oarlock import StateMachine, command
 from oarlock.batteries import Dict, Parts
 from oarlock.errors import UsageError
 from oarlock.library.named.client.values import Values
-from oarlock.machine import MachineAdapter, encode_call
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.graph import Comparison
 from oarlock.machine.parts import name_of_part
-from oarlock.machine.values.calls import spec_of
+from oarlock.machine.values.calls import encode_call, spec_of
 from tests.machine.evolution.test_placement import OSLO
 from tests.machine.snapshots.test_slices import NEVER, SMALL, snapshot, sums
 from tests.machine.snapshots.test_snapshot import apply

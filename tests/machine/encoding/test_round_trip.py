@@ -17,9 +17,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oarlock import StateMachine, UsageError, command, query
-from oarlock.machine import MachineAdapter, encode_call, run_query
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.ports import Command
-from oarlock.machine.values.calls import MethodSignature
+from oarlock.machine.values.calls import MethodSignature, encode_call, run_query
 
 BERLIN = ZoneInfo("Europe/Berlin")
 PARTY = dt.datetime(2026, 7, 1, 0, 30, tzinfo=BERLIN)

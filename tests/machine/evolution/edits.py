@@ -4,7 +4,7 @@ import sys
 import types
 from typing import Any, NamedTuple
 
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.levels import LEVEL
 
 HEAD = """

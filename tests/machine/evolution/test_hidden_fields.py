@@ -13,9 +13,9 @@ from typing_extensions import TypedDict
 import oarlock
 from oarlock.library.named.client.unknown_fields import partial_values
 from oarlock.library.named.client.values import Values
-from oarlock.machine import encode_call
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.stored_types import StoredTypes
+from oarlock.machine.values.calls import encode_call
 from tests.machine.snapshots.test_snapshot import apply, copied
 from tests.machine.snapshots.test_streaming import started
 

@@ -19,9 +19,9 @@ from oarlock.batteries import Dict, List, Parts
 from oarlock.batteries.battery import Stored
 from oarlock.errors import IncompatibleCode
 from oarlock.library.named.client.values import Values
-from oarlock.machine import encode_call
 from oarlock.machine.encoding.details import Details
 from oarlock.machine.evolution.placement import placed
+from oarlock.machine.values.calls import encode_call
 from tests.machine.snapshots.test_derived import Diary, Event, enabled
 from tests.machine.snapshots.test_snapshot import apply, copied
 

@@ -12,10 +12,10 @@ from oarlock import StateMachine, command
 from oarlock.batteries import Dict
 from oarlock.errors import IncompatibleCode, UsageError
 from oarlock.library.named.client.values import Values
-from oarlock.machine import CaptureFailed, encode_call
+from oarlock.machine import CaptureFailed
 from oarlock.machine.evolution.compatibility import may_be_silent
 from oarlock.machine.evolution.schema import Schema
-from oarlock.machine.values.calls import decode_call, encode_decoded
+from oarlock.machine.values.calls import decode_call, encode_call, encode_decoded
 from tests.machine.evolution.test_placement import machine_with, reread, reread_alone
 from tests.machine.evolution.test_translation import misread_in_the_log
 from tests.machine.snapshots.test_derived import enabled

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import oarlock
-from oarlock.machine import encode_call, encode_open
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable
+from oarlock.machine.built_in.sessions import encode_open
+from oarlock.machine.values.calls import encode_call
 from oarlock.machine.versions import encode_switch
 from tests.sqlite.members import Bank, IndexedBank, Leader
 

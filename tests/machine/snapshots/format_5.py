@@ -18,9 +18,11 @@ import msgspec
 from oarlock.batteries import Dict
 from oarlock.library.named.client.values import Values
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine import Command, MachineAdapter, StateMachine, command, encode_call
+from oarlock.machine import Command, StateMachine, command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, LOCKS, encode_enable
 from oarlock.machine.built_in.sessions import encode_open
+from oarlock.machine.values.calls import encode_call
 
 JOURNAL, NAMED = (Path(__file__).parents[1] / f"format-5{each}.snapshot" for each in ("", "-named"))
 SESSION = 1003

@@ -22,8 +22,10 @@ import oarlock
 from oarlock import StateMachine, command, query
 from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
+from oarlock.machine import CaptureFailed
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.snapshots.copies import copy_of
+from oarlock.machine.values.calls import encode_call
 from tests.machine.snapshots.test_snapshot import apply, copied
 
 

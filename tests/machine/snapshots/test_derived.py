@@ -18,13 +18,14 @@ from msgspec.structs import replace
 from oarlock import StateMachine, UsageError, command
 from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import CaptureFailed, MachineAdapter, encode_call
+from oarlock.machine import CaptureFailed
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.encoding.details import Details
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.snapshots.state_sums import comparable, parse_sums
 from oarlock.machine.snapshots.writer import WALKED_BYTES_MAX
-from oarlock.machine.values.calls import decode_call, encode_decoded
+from oarlock.machine.values.calls import decode_call, encode_call, encode_decoded
 from tests.machine.snapshots.test_snapshot import apply, copied
 
 

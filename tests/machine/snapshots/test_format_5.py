@@ -7,7 +7,8 @@ import msgspec
 from oarlock.library.named.client.values import Values
 from oarlock.library.named.state.queue_kind import TIMESTAMP
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine import Command, MachineAdapter
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from tests.machine.snapshots.format_5 import ADD, EVENT, JOURNAL, NAMED, Event, Journal, call
 
 

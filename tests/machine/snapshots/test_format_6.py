@@ -11,7 +11,7 @@ import pydantic
 import pytest
 
 import oarlock
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.levels import Since
 
 STORED = Path(__file__).parents[1]

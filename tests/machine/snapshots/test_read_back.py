@@ -15,9 +15,10 @@ import pytest
 from oarlock import StateMachine, UsageError
 from oarlock.batteries import Dict
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import CaptureFailed, Command, MachineAdapter, encode_call
+from oarlock.machine import CaptureFailed, Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.snapshots.state_sums import comparable, parse_sums
-from oarlock.machine.values.calls import DEPTH_MAX
+from oarlock.machine.values.calls import DEPTH_MAX, encode_call
 
 
 @dataclasses.dataclass

@@ -21,7 +21,8 @@ from oarlock import IncompatibleCode, StateMachine, command
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.library.versions.code_identity import survey_code
-from oarlock.machine import CaptureFailed, MachineAdapter
+from oarlock.machine import CaptureFailed
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.snapshots.state_sums import LIVE, comparable, parse_sums
 from oarlock.machine.snapshots.writer import WALKED_BYTES_MAX

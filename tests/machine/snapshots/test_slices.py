@@ -16,7 +16,8 @@ import pytest
 from oarlock import StateMachine, after_restore, command
 from oarlock.batteries import Dict, Parts, Queue
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import CaptureFailed, MachineAdapter
+from oarlock.machine import CaptureFailed
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding import unordered_checksum
 from oarlock.machine.encoding.graph import Comparison
 from oarlock.machine.snapshots import sliced_state, writer

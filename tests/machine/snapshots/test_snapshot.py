@@ -13,16 +13,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from oarlock.errors import InvariantViolated, StorageError, UsageError
-from oarlock.machine import (
-    CaptureFailed,
-    Command,
-    MachineAdapter,
-    StateMachine,
-    command,
-    encode_call,
-    encode_open,
-    query,
-)
+from oarlock.machine import CaptureFailed, Command, StateMachine, command, query
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.built_in.sessions import encode_open
+from oarlock.machine.values.calls import encode_call
 
 
 class Item(msgspec.Struct):

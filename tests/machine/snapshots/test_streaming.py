@@ -20,11 +20,12 @@ from oarlock import IncompatibleCode, StateMachine, StorageError, command
 from oarlock.batteries import Dict, List, Parts, Queue, Set
 from oarlock.host.garbage import free_some
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine import MachineAdapter, encode_call
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.sorting import sorted_in_steps
 from oarlock.machine.snapshots import cursor, reader
 from oarlock.machine.snapshots.cursor import Chunks, Cursor
+from oarlock.machine.values.calls import encode_call
 from tests.machine.snapshots.test_snapshot import apply
 
 WHEN = datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Oslo"), fold=1)

@@ -15,8 +15,9 @@ import pydantic
 import oarlock
 from oarlock.batteries import Dict
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import MachineAdapter, encode_call
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.ports import Command
+from oarlock.machine.values.calls import encode_call
 
 ZONES = [UTC, UTC, ZoneInfo("Europe/Paris"), timezone(timedelta(hours=-5))]
 

@@ -11,8 +11,10 @@ import oarlock
 from oarlock import StateMachine, UsageError, command, query
 from oarlock.batteries import List, Parts
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine import CaptureFailed, Command, MachineAdapter, encode_call
+from oarlock.machine import CaptureFailed, Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import LEVEL
+from oarlock.machine.values.calls import encode_call
 from oarlock.server.processes import HOST, PortReservation
 from tests.machine.values.samples import kind
 from tests.polling import PATIENCE

@@ -23,8 +23,10 @@ from oarlock import StateMachine, UsageError, WrongVersion, command
 from oarlock.batteries import Dict, List, Parts
 from oarlock.errors import IncompatibleCode
 from oarlock.library.consistency.replay_check import state_sums
-from oarlock.machine import CaptureFailed, Command, MachineAdapter, encode_call, encode_open
-from oarlock.machine.values.calls import decode_call, spec_of
+from oarlock.machine import CaptureFailed, Command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.built_in.sessions import encode_open
+from oarlock.machine.values.calls import decode_call, encode_call, spec_of
 
 
 @dataclass(frozen=True)

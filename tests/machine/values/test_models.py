@@ -15,7 +15,9 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, SecretStr, computed_field
 
 from oarlock import StateMachine, UsageError, command, query
-from oarlock.machine import CaptureFailed, Command, MachineAdapter, encode_call, run_query
+from oarlock.machine import CaptureFailed, Command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call, run_query
 from oarlock.machine.values.gate import Boundary, Gate, Rejected
 from oarlock.machine.values.results import Results
 

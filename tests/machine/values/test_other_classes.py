@@ -9,10 +9,10 @@ from oarlock.errors import IncompatibleCode
 from oarlock.library.long_polls import digest
 from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.schema_guard import SchemaGuard
-from oarlock.machine import MachineAdapter, encode_call, encode_query
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.built_in.sessions import checksum_of
-from oarlock.machine.values.calls import decode_call, spec_of
+from oarlock.machine.values.calls import decode_call, encode_call, encode_query, spec_of
 from tests.machine.evolution.test_placement import LIMA, OSLO, PLAIN, typed_dict, zones
 from tests.machine.evolution.test_translation import state
 from tests.machine.snapshots.test_derived import enabled

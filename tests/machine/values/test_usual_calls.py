@@ -14,10 +14,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import oarlock
-from oarlock.machine import MachineAdapter, encode_call
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.tenure import stamped
 from oarlock.machine.levels import LEVEL
-from oarlock.machine.values.calls import decode_call, encode_in_session
+from oarlock.machine.values.calls import decode_call, encode_call, encode_in_session
 from oarlock.machine.values.usual_calls import UsualCalls, with_stamp
 
 

@@ -8,7 +8,10 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.machine import Command, MachineAdapter, StateMachine, encode_call, encode_open
+from oarlock.machine import Command, StateMachine
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.built_in.sessions import encode_open
+from oarlock.machine.values.calls import encode_call
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv import Store
 from oarlock.server.kv.commands import PUT

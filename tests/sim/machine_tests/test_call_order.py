@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
-from oarlock.machine import Command, encode_call, encode_open
+from oarlock.machine import Command
+from oarlock.machine.built_in.sessions import encode_open
+from oarlock.machine.values.calls import encode_call
 from oarlock.sim.machine_tests.call_order import Request, Response, check_order
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from oarlock import UsageError
-from oarlock.machine import Command, encode_call
+from oarlock.machine import Command
+from oarlock.machine.values.calls import encode_call
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.replay import ImportPath, _mismatches, elsewhere, origin_of, restoring, step_of
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of

@@ -18,7 +18,7 @@ import pytest
 
 import oarlock
 from oarlock import UsageError
-from oarlock.machine import encode_call
+from oarlock.machine.values.calls import encode_call
 from oarlock.sim import StormFailed, storm
 from oarlock.sim.machine_tests.values import values_of
 

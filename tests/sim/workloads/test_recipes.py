@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from oarlock.batteries import Locks
 from oarlock.library.named.client.handles import Named
 from oarlock.library.recipes.lease import Lease
-from oarlock.library.recipes.lock import Lock
+from oarlock.library.recipes.lock import ReplicaLock
 from oarlock.library.remote.protocol.failover import Failover
 from oarlock.library.requests import Requests
 from oarlock.machine.built_in.extensions import Extensions
@@ -50,7 +50,7 @@ BUGS = {
         "reject this client",
     ),
     "locks stay held": (
-        Lock._release_lost,
+        ReplicaLock._release_lost,
         "self._is_restored",
         "False",
         RESTORE,
@@ -110,7 +110,7 @@ def test_a_planted_bug_is_caught(
 def test_tokens_that_fall_are_caught(
     function: Callable[..., object], old: str, new: str, symptom: str, procedures: tuple[Procedure, ...]
 ) -> None:
-    trusting = Mutation("trusting", "", Lock._wait_in_queue, "token < self._handle.epoch", "False")
+    trusting = Mutation("trusting", "", ReplicaLock._wait_in_queue, "token < self._handle.epoch", "False")
     with quiet(), broken(Mutation("planted", "", function, old, new)), broken(trusting):
         assert symptom in (run_plan(replace(PLAN, procedures=procedures)).failure or "")
 

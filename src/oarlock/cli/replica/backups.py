@@ -229,7 +229,7 @@ def _restore(
     with interruptible():
         instance = instantiate(load_machine(machine)) if machine and is_plain else None
         index = restore(
-            file, data_dir, name=name, initial_cluster=initial_cluster, token=token, machine=instance
+            file, data_dir, name=name, initial_cluster=initial_cluster, cluster_token=token, machine=instance
         )
     if len(initial_members(initial_cluster, token)) > 1:
         advice = "Restore the others, then start them all."

@@ -44,7 +44,8 @@ from oarlock.library.versions.logged_calls import (
     name_of,
     plain_result,
 )
-from oarlock.machine import CaptureFailed, MachineAdapter, StateMachine
+from oarlock.machine import CaptureFailed, StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.built_in.sessions import MANAGEMENT
 from oarlock.machine.commands import CommandTable

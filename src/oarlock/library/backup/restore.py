@@ -11,7 +11,7 @@ from typing import cast
 from oarlock.host.files import open_binary
 from oarlock.library.backup.store import open_backup
 from oarlock.library.backup_file import BackupFile
-from oarlock.library.identity import BootstrapArguments, cluster_id, either_token
+from oarlock.library.identity import BootstrapArguments, cluster_id
 from oarlock.machine import StateMachine
 from oarlock.node.ports import Bootstrap
 from oarlock.node.restore import TERM, begin_after, create_directory, store_snapshot
@@ -28,7 +28,6 @@ def restore(
     *,
     name: str,
     initial_cluster: Mapping[str, str] | str,
-    token: str = "oarlock",
     cluster_token: str | None = None,
     machine: StateMachine | None = None,
 ) -> int:
@@ -45,7 +44,6 @@ def restore(
         backup: A file from `Replica.backup` or `Backups`, as a path or a URL of fsspec. It can also be the
             path of a plain SQLite file, which is only read.
         data_dir: A new or empty directory.
-        token: A legacy name of `cluster_token`.
         machine: For a plain SQLite file, an instance of the `SqliteMachine` that has its tables.
 
     Returns:
@@ -55,8 +53,7 @@ def restore(
         UsageError: An argument is invalid, the directory is not empty, or the file does not fit the class.
         StorageError: The backup is damaged, or the disk is full.
     """
-    token = either_token(token, cluster_token)
-    origin = BootstrapArguments.of(name, token, initial_cluster or {}, None, None)
+    origin = BootstrapArguments.of(name, cluster_token, initial_cluster or {}, None, None)
     if (database := plain_database(backup)) is not None:
         return _restore_database(database, machine, Path(data_dir), origin)
     return restore_member(open_backup(backup), Path(data_dir), origin)

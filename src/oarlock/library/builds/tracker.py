@@ -13,7 +13,7 @@ import msgspec
 from oarlock.library.builds import rules
 from oarlock.library.builds.identity import BuildIdentity
 from oarlock.library.versions.logged_calls import call_in
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.tenure import (
     BEGIN_TENURE_PREFIX,
     Build,

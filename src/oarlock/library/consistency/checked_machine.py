@@ -30,7 +30,8 @@ from oarlock.library.consistency.same_code import SameCode
 from oarlock.library.large_captures import LargeCapture, LargeCaptures
 from oarlock.library.versions.code_identity import Code, survey_code
 from oarlock.library.versions.sender_checks import SenderChecks
-from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
+from oarlock.machine import Capture, CaptureFailed, Command, Machine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend, ChunkSource
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.captures import Captures

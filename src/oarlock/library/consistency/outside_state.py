@@ -12,7 +12,7 @@ from inspect import getattr_static
 from itertools import count, islice
 from typing import Any
 
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
 from oarlock.machine.encoding.unordered_checksum import checksum

@@ -14,7 +14,7 @@ from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.records import Record, Style, style_of
 from oarlock.machine.snapshots.contents import Program, globals_of, package_of
 from oarlock.machine.snapshots.randomness import is_source_name

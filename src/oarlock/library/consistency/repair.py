@@ -23,7 +23,7 @@ from oarlock.library.backup_file import back_up
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.deployment_watch import DeploymentWatch
 from oarlock.library.large_captures import LargeCaptures
-from oarlock.machine import encode_close
+from oarlock.machine.built_in.sessions import encode_close
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
 from oarlock.runtime.leader_changes import member_name

@@ -30,7 +30,8 @@ from oarlock.library.consistency.checksum_files import RecordedChecksums
 from oarlock.library.consistency.extension_checksums import extension_sums
 from oarlock.library.versions.code_identity import Code
 from oarlock.library.versions.code_rules import ReplayDiffers
-from oarlock.machine import CaptureFailed, Command, MachineAdapter
+from oarlock.machine import CaptureFailed, Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import ENABLE
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.unordered_checksum import checksum

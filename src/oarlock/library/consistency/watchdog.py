@@ -8,7 +8,8 @@ from __future__ import annotations
 import logging
 
 from oarlock.host.concurrency.threads import stack_of, start_thread, unpatched
-from oarlock.machine import Command, MachineAdapter
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.execution.failures import skip_advice
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import SWITCH

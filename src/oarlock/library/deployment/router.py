@@ -36,7 +36,7 @@ from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.schema_guard import SchemaGuard
 from oarlock.library.serving.replies import Continuation, Reply, Ticket
 from oarlock.library.serving.routing import Attempt, Detour, Route
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.sessions import MANAGEMENT
 from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.values.calls import Call, decode_call, encode_decoded

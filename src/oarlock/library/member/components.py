@@ -26,7 +26,8 @@ from oarlock.library.versions.features import Features, Restored
 from oarlock.library.versions.peer_code import PeerCode
 from oarlock.library.versions.peer_table import PeerTable
 from oarlock.library.versions.rollout import Rollout
-from oarlock.machine import Command, MachineAdapter
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import BackupStatus, MachineStatus
 

@@ -10,7 +10,7 @@ from oarlock.errors import Stopped, StorageError
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.randomness_in_commands import warn_of_randomness
 from oarlock.library.member import snapshot_timing
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.levels import Since
 from oarlock.runtime.runtime import Runtime
 

@@ -17,7 +17,8 @@ from typing import cast
 
 from oarlock.errors import CommandFailed
 from oarlock.host.escaping import one_line
-from oarlock.machine import Command, MachineAdapter
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.recent_commands import CommandRecord
 from oarlock.machine.snapshots.contents import Program, is_known_library
 from oarlock.machine.snapshots.uses import is_at_raise

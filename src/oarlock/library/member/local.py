@@ -54,12 +54,12 @@ from oarlock.library.serving.feed import CommandFeed
 from oarlock.library.serving.frontend import Frontend
 from oarlock.library.source_code import code_of, source_files
 from oarlock.library.versions.features import Restored
-from oarlock.machine import MachineAdapter, prepare_query, run_query
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.commands import CommandTable
 from oarlock.machine.declare import kind_of
 from oarlock.machine.direct_calls import announce_start
-from oarlock.machine.values.calls import decode_call
+from oarlock.machine.values.calls import decode_call, prepare_query, run_query
 from oarlock.node.source import SOURCE, read_source
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change
@@ -322,7 +322,7 @@ class LocalAccess(MemberAccess):
         would change whenever this member stands by.
         """
         method = question.method
-        if not self._assembly.build:  # compat-api: 0.7
+        if not self._assembly.build:
             return method
         override: Callable[..., Any] = getattr(type(question.machine), method.__name__)
         return override if override is method or kind_of(override) == kind_of(method) else method

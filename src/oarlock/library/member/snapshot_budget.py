@@ -14,7 +14,7 @@ from typing import Any
 
 from oarlock.host.malloc_tuning import return_freed_memory
 from oarlock.library.in_thread import in_thread
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine
 from oarlock.runtime.runtime import Runtime

@@ -29,7 +29,8 @@ from oarlock.library.past.dates import Dates
 from oarlock.library.versions.code_identity import Code
 from oarlock.library.versions.code_rules import ReplayDiffers
 from oarlock.library.versions.logged_calls import call_in, describe, executed_command_in
-from oarlock.machine import Command, MachineAdapter, StateMachine
+from oarlock.machine import Command, StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.snapshots.cursor import Chunks

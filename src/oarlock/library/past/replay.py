@@ -17,7 +17,8 @@ from oarlock.library.consistency.checksum_files import RecordedChecksums
 from oarlock.library.past.past import Past, Rerun, install
 from oarlock.library.past.points import index_of, parse_point
 from oarlock.library.versions.logged_calls import describe
-from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter, StateMachine
+from oarlock.machine import Capture, CaptureFailed, Command, Machine, StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.tenure import stamped
 from oarlock.machine.execution.on_leader.entries import decode_executed

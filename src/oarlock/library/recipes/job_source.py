@@ -10,7 +10,7 @@ from oarlock.batteries.queue import Queue, Task
 from oarlock.errors import UsageError
 from oarlock.library.recipes.lease import Handle
 from oarlock.library.recipes.verdicts import Verdict
-from oarlock.library.recipes.watch import Watch
+from oarlock.library.recipes.watch import QueryWatch
 
 H = TypeVar("H")
 
@@ -50,7 +50,7 @@ class JobSource(ABC, Generic[H]):
         watch: Watches the number of available items.
     """
 
-    def __init__(self, watch: Watch[int]) -> None:
+    def __init__(self, watch: QueryWatch[int]) -> None:
         self.watch = watch
         self.backlog = Backlog()
 

@@ -27,7 +27,7 @@ from oarlock.host.concurrency.loop_affinity import running_loop
 from oarlock.host.concurrency.relay import is_inline, relay
 from oarlock.library.access import Access
 from oarlock.library.durations import Duration, in_seconds
-from oarlock.library.recipes.watch import OUTAGE, Watch, pause_after
+from oarlock.library.recipes.watch import OUTAGE, QueryWatch, pause_after
 from oarlock.machine.clock import SECONDS_MAX
 
 R = TypeVar("R")
@@ -79,7 +79,7 @@ class Handle(Protocol):
 
     async def query(self, query: Any, /, *args: Any) -> Any: ...
 
-    def watch(self, query: Any, /, *args: Any) -> Watch[Any]: ...
+    def watch(self, query: Any, /, *args: Any) -> QueryWatch[Any]: ...
 
 
 class Lease(ABC):

@@ -1,4 +1,4 @@
-"""`Lock`: a fair, self-renewing lock or semaphore with a fencing token.
+"""`ReplicaLock`: a fair, self-renewing lock or semaphore with a fencing token.
 
 ::
 
@@ -48,7 +48,7 @@ _watched: WeakKeyDictionary[Access, set[str]] = WeakKeyDictionary()
 """The owners that watch their locks."""
 
 
-class Lock(Lease):
+class ReplicaLock(Lease):
     """A lock, or one permit of a semaphore, for one `async with` block or a job. See `Replica.lock`.
 
     Attributes:
@@ -82,12 +82,12 @@ class Lock(Lease):
         self._watching: asyncio.Task[None] | None = None
 
     @overload
-    async def run(self, job: Callable[[Lock], Awaitable[R]]) -> R: ...
+    async def run(self, job: Callable[[ReplicaLock], Awaitable[R]]) -> R: ...
 
     @overload
-    async def run(self, job: Callable[[Lock], R]) -> R: ...
+    async def run(self, job: Callable[[ReplicaLock], R]) -> R: ...
 
-    async def run(self, job: Callable[[Lock], Any]) -> Any:
+    async def run(self, job: Callable[[ReplicaLock], Any]) -> Any:
         """Run a job while holding the lock, and return its result.
 
         The job is cancelled if the lock is lost, and restarted when this process has the lock again. The job
@@ -137,8 +137,8 @@ class Lock(Lease):
     def _cancel(self) -> None:
         self._is_cancelled = True
 
-    def _another(self) -> Lock:
-        return Lock(self._handle, self.name, self._permits, self._ttl, self._timeout, self._new_owner)
+    def _another(self) -> ReplicaLock:
+        return ReplicaLock(self._handle, self.name, self._permits, self._ttl, self._timeout, self._new_owner)
 
     async def _acquire(self, deadline: float) -> None:
         try:
@@ -257,7 +257,3 @@ class Lock(Lease):
                 lambda handle: handle.submit(self._kind.release, self.name, self.owner),
                 self._loop.time() + seconds,
             )
-
-
-ReplicaLock = Lock
-"""What `lock` and `semaphore` return. `oarlock.Lock` is its legacy name."""

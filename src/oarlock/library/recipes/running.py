@@ -53,7 +53,7 @@ def _belongs_on_loop(job: Callable[..., Any]) -> bool:
         job = job.func
     if is_async(job) or is_async(inspect.unwrap(job)):
         return True
-    # compat-api: 0.5. A plain function may build its awaitable, as in `lambda leading: asyncio.gather(…)`.
+    # A plain function may build its awaitable, as in `lambda leading: asyncio.gather(…)`.
     code = getattr(job, "__code__", None)
     if code is None or _NEEDING_THE_LOOP.isdisjoint(code.co_names):
         return False

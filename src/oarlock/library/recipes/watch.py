@@ -1,4 +1,4 @@
-"""`Watch`: yields the result of a query, and then each new result.
+"""`QueryWatch`: yields the result of a query, and then each new result.
 
 ::
 
@@ -37,7 +37,7 @@ _WARNING_SECONDS = 60.0
 _warned_at = -math.inf
 
 
-class Watch(Generic[R]):
+class QueryWatch(Generic[R]):
     """An endless iterator over the results of a query, returned by `Replica.watch`.
 
     The first result is linearizable, and later ones never go back in time, even after a failover. Results are
@@ -50,7 +50,7 @@ class Watch(Generic[R]):
         self._decode = access.methods.decoder(decode_call(call).name)
         self._encoded: bytes | None = None
 
-    def __aiter__(self) -> Watch[R]:
+    def __aiter__(self) -> QueryWatch[R]:
         return self
 
     async def __anext__(self) -> R:
@@ -108,10 +108,6 @@ class Watch(Generic[R]):
                 known = digest(encoded)  # the member encodes an equal value differently
             elif left <= WAIT_SECONDS:
                 return value
-
-
-QueryWatch = Watch
-"""What `watch` returns. `oarlock.Watch` is its legacy name."""
 
 
 async def pause_after(error: RequestError) -> None:

@@ -39,7 +39,8 @@ from oarlock.library.remote.protocol.caller import TRUSTED_SECONDS, Caller
 from oarlock.library.remote.protocol.conversation import SILENCE_SECONDS, Conversation, Deadlines
 from oarlock.library.remote.protocol.failover import Superseded
 from oarlock.library.remote.protocol.seen import View
-from oarlock.machine import encode_in_session, encode_keep_alive
+from oarlock.machine.built_in.sessions import encode_keep_alive
+from oarlock.machine.values.calls import encode_in_session
 
 _CHECK_SECONDS = 0.1
 """How often a waiting call checks whether the link has left the member, or was closed. On Windows, Ctrl-C

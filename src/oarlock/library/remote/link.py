@@ -27,7 +27,7 @@ from oarlock.library.remote.protocol.caller import SESSION_SECONDS, Caller
 from oarlock.library.remote.protocol.conversation import Deadlines
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.session import Session
-from oarlock.machine import encode_close
+from oarlock.machine.built_in.sessions import encode_close
 from oarlock.machine.values.calls import decode_call
 
 _log = logging.getLogger("oarlock.library")

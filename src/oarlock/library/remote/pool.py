@@ -28,7 +28,7 @@ from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.lane import Backoff, Detour, Lane, LaneLink
 from oarlock.library.remote.protocol.caller import SESSION_SECONDS
 from oarlock.library.remote.protocol.seen import Seen
-from oarlock.machine import encode_close
+from oarlock.machine.built_in.sessions import encode_close
 
 LANES_MAX = 8
 """Limit on the lanes of one process."""

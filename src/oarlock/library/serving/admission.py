@@ -33,8 +33,8 @@ from oarlock.library.serving.routing import Detour
 from oarlock.library.versions.features import Features
 from oarlock.library.versions.peer_code import PeerCode
 from oarlock.library.versions.rollout import Rollout
-from oarlock.machine import encode_keep_alive
 from oarlock.machine.built_in.extensions import NotEnabled
+from oarlock.machine.built_in.sessions import encode_keep_alive
 from oarlock.machine.encoding.reader import ENCODED_TAG
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, decode_call

@@ -25,7 +25,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import Busy, OutOfSpace
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.values.calls import Call
 from oarlock.raft import NodeId

@@ -23,8 +23,8 @@ from oarlock.library.serving.waits import Waits
 from oarlock.library.versions.features import Features
 from oarlock.library.versions.peer_code import PeerCode
 from oarlock.library.versions.rollout import Rollout
-from oarlock.machine import MachineAdapter, encode_query, prepare_query
-from oarlock.machine.values.calls import Call, decode_call
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import Call, decode_call, encode_query, prepare_query
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
 

@@ -25,11 +25,11 @@ from oarlock.library.long_polls import ZERO
 from oarlock.library.serving.replies import AwaitedReply, Reply
 from oarlock.library.serving.retries import Retries
 from oarlock.library.serving.waits import Waits
-from oarlock.machine import MachineAdapter, encode_query
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.machine.built_in.sessions import KEEP_ALIVE
-from oarlock.machine.values.calls import Call, decode_call
+from oarlock.machine.values.calls import Call, decode_call, encode_query
 from oarlock.runtime.proposals import OnDone
 from oarlock.runtime.runtime import Runtime
 

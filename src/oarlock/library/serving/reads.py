@@ -25,8 +25,9 @@ from oarlock.library.remote.messages import ROLLED_BACK
 from oarlock.library.serving.routing import Routing
 from oarlock.library.serving.slow_queries import SlowQueries
 from oarlock.library.versions.code_rules import obstacle_of
-from oarlock.machine import MachineAdapter, encode_close
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.base import QueryInterrupted
+from oarlock.machine.built_in.sessions import encode_close
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.execution.on_leader.entries import Diverged
 from oarlock.runtime.reads import OnReady

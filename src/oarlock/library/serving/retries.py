@@ -23,7 +23,7 @@ from typing import Any
 
 from oarlock.errors import OarlockError, RequestError, RequestTimeout, Stopped
 from oarlock.library.serving.replies import Continuation, Reply, Ticket
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import Call
 from oarlock.raft import Term
 from oarlock.runtime.runtime import Runtime

@@ -19,7 +19,7 @@ from typing import TypeVar
 from oarlock.errors import Busy, RequestTimeout
 from oarlock.host.concurrency.threads import start_thread
 from oarlock.host.pauses import slow_query
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.base import Pin, QueryInterrupted
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.versions import at_version

@@ -52,7 +52,7 @@ from oarlock.library.shared.orm_listeners import ListenerCheck
 from oarlock.library.shared.rendezvous import connect, socket_path
 from oarlock.library.source_code import code_of, source_files
 from oarlock.library.type_reference import Program, TypeReference
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.levels import OLDEST_PEER_LEVEL
 from oarlock.machine.recent_commands import CommandRecord

@@ -30,7 +30,7 @@ from oarlock.library.shared.rendezvous import remove_socket
 from oarlock.library.shared.service import SharedService
 from oarlock.library.shared.waiting_room import WaitingRoom
 from oarlock.library.source_code import imported_files
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.wire.framing import FrameReader
 
 _log = logging.getLogger("oarlock.library")

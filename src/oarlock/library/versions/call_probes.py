@@ -14,7 +14,7 @@ from zlib import crc32
 
 import msgspec
 
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import decode_call
 from oarlock.raft import NodeId
 from oarlock.runtime.peer_messages import send, subscribe

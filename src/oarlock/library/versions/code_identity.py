@@ -28,7 +28,7 @@ from oarlock.library.versions.code_walk import (
     set_of,
     walk,
 )
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.direct_calls import transparent_wrappers

@@ -19,7 +19,7 @@ from oarlock.errors import RequestTimeout, WrongVersion
 from oarlock.host.advice import wording
 from oarlock.library.connections import why_still_starting
 from oarlock.library.versions.rollout import Rollout
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import BEGIN_EPOCH, NotEnabled, encode_enable
 from oarlock.machine.levels import INITIAL_LEVEL, LEVEL, OLDEST_PEER_LEVEL, RELEASES, Since
 from oarlock.machine.versions import encode_switch

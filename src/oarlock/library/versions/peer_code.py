@@ -14,7 +14,7 @@ from oarlock.library.versions.call_probes import CallProbes
 from oarlock.library.versions.code_identity import Code
 from oarlock.library.versions.peer_table import PeerTable
 from oarlock.library.versions.sender_checks import CodeReport, SenderChecks
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.evolution.compatibility import SILENT, Problem, mismatches

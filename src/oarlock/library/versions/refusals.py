@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from oarlock.errors import IncompatibleCode, OarlockError, UsageError
 from oarlock.library.versions.code_rules import ReplayDiffers
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.evolution.remedies import Remedies
 
 

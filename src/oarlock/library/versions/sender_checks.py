@@ -8,7 +8,7 @@ import msgspec
 
 from oarlock.errors import WrongVersion
 from oarlock.library.versions.code_identity import Code
-from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.evolution.compatibility import Problem, mismatches
 from oarlock.machine.evolution.nodes import ClassSchema, Types

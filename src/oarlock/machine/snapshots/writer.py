@@ -10,7 +10,7 @@ steps: see `oarlock.machine.snapshots.large_states`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
@@ -41,7 +41,7 @@ from oarlock.machine.levels import Since
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots import advice, verification
 from oarlock.machine.snapshots.anchors import replace_all
-from oarlock.machine.snapshots.census import Slicing, Stepwise, finish, weight
+from oarlock.machine.snapshots.census import Slicing, Stepwise, weight
 from oarlock.machine.snapshots.format import (
     ANY_VALUE,
     FORMAT,
@@ -191,13 +191,6 @@ class StateWriter:
         inspection.tags, inspection.omits_settings = level >= Since.TAGS, level >= Since.SETTINGS
         inspection.exact = level >= Since.EXACT_STATES
         return StateCapture((yield from self._pieces(inspection, self.slicing)), inspection)
-
-    def encoded_state(self) -> bytes:
-        """Encode only the state. Raises `CaptureFailed`."""
-        inspection = Inspection(False)
-        pieces = finish(self._pieces(inspection, None))
-        with closing(StateCapture(pieces, inspection)) as capture:
-            return b"".join(capture.chunks())
 
     def _pieces(self, inspection: Inspection, slicing: Slicing | None) -> Stepwise[list[Piece]]:
         self.methods.checked.clear()

@@ -18,9 +18,10 @@ from oarlock.library.methods import Methods
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.named.state.summaries import Overview, Summary
 from oarlock.library.remote.messages import Query
-from oarlock.machine import MachineAdapter, encode_query
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import Holder, LockTable
+from oarlock.machine.values.calls import encode_query
 from oarlock.ready.dashboard.history import History
 from oarlock.ready.dashboard.links import Link, Links, Unreachable
 from oarlock.ready.inspection import lacks_query

@@ -20,7 +20,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from oarlock.errors import StorageError
-from oarlock.machine import Command, Machine, encode_call
+from oarlock.machine import Command, Machine
+from oarlock.machine.values.calls import encode_call
 from oarlock.raft import Index, Message, trace
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv import ALARM, Store

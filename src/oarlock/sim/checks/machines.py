@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.machine import Capture, CaptureFailed, Command, InThread, Machine, MachineAdapter, TakesLong
+from oarlock.machine import Capture, CaptureFailed, Command, InThread, Machine, TakesLong
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.execution.on_leader.entries import EXECUTED_PREFIX, FRAGMENT_PREFIX, decode_executed
 from oarlock.machine.values.calls import Call
 from oarlock.runtime.abilities import Abilities

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 from oarlock.errors import IncompatibleCode
 from oarlock.library.versions.logged_calls import executed_command_in, plain_result
-from oarlock.machine import Command, MachineAdapter
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.base import StatementLog
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.extensions import encode_enable

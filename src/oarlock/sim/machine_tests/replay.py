@@ -27,7 +27,8 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.library.versions.logged_calls import executed_in
-from oarlock.machine import Command, MachineAdapter, StateMachine
+from oarlock.machine import Command, StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.sim.machine_tests.canonical_form import Canonical, digest
 from oarlock.sim.machine_tests.execution_history import (
     CAUSES,

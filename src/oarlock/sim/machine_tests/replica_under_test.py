@@ -19,13 +19,15 @@ import msgspec
 
 from oarlock.errors import CommandFailed, OarlockError
 from oarlock.library.versions.logged_calls import call_in, plain_result
-from oarlock.machine import Capture, CaptureFailed, Command, MachineAdapter, StateMachine, run_query
+from oarlock.machine import Capture, CaptureFailed, Command, StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.declare import queries_of
 from oarlock.machine.encoding.round_trip import changed_type
 from oarlock.machine.execution.on_leader.entries import Diverged
 from oarlock.machine.levels import INITIAL_LEVEL
+from oarlock.machine.values.calls import run_query
 from oarlock.runtime.abilities import Abilities, Database
 from oarlock.sim.checks.machines import WithAbilities
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show

@@ -25,7 +25,8 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import OarlockError, UsageError
-from oarlock.machine import Machine, MachineAdapter, StateMachine
+from oarlock.machine import Machine, StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.direct_calls import Transactional
 from oarlock.sim.engine.event_log import EventLog
 from oarlock.sim.machine_tests.builds import BuildUpgradeWorkload

@@ -11,7 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.machine import StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.parts import parts_of
 from oarlock.raft import Index, NodeId
 from oarlock.sim.engine.cluster import Cluster

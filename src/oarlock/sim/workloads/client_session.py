@@ -13,7 +13,8 @@ from typing import Any
 
 import msgspec
 
-from oarlock.machine import encode_call, encode_close, encode_keep_alive, encode_open
+from oarlock.machine.built_in.sessions import encode_close, encode_keep_alive, encode_open
+from oarlock.machine.values.calls import encode_call
 from oarlock.sim.workloads.workload import Client, RequestFailed
 
 _PAUSE = 0.02

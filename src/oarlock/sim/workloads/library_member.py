@@ -15,7 +15,8 @@ from typing import Any, cast
 from oarlock.library.member.components import Components
 from oarlock.library.security import ServeSettings
 from oarlock.library.versions.features import Restored
-from oarlock.machine import Capture, Command, MachineAdapter
+from oarlock.machine import Capture, Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.node.source import SOURCE, read_source
 from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.runtime import Runtime

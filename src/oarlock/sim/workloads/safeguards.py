@@ -15,9 +15,11 @@ from typing import Any
 
 from oarlock.errors import OarlockError
 from oarlock.library.serving.frontend import Frontend
-from oarlock.machine import Machine, MachineAdapter, StateMachine, command, encode_call
+from oarlock.machine import Machine, StateMachine, command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.snapshots.census import Slicing
+from oarlock.machine.values.calls import encode_call
 from oarlock.runtime.divergence import agreed_value
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder

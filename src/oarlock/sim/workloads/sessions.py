@@ -29,7 +29,9 @@ import msgspec
 
 from oarlock.errors import CommandFailed, UsageError
 from oarlock.linearizability import REGISTER
-from oarlock.machine import Machine, MachineAdapter, run_query
+from oarlock.machine import Machine
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import run_query
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import (
     Call,

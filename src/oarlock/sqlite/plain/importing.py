@@ -15,7 +15,8 @@ from typing import cast
 from oarlock.errors import StorageError, UsageError
 from oarlock.host.files import open_binary, remove
 from oarlock.host.temporary import scratch_directory
-from oarlock.machine import CaptureFailed, Command, MachineAdapter
+from oarlock.machine import CaptureFailed, Command
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.declare import upgrades_of

@@ -19,7 +19,7 @@ from oarlock.library.named.client.consumer_lease import ConsumerLease
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.recipes.watch import WAIT_SECONDS
 from oarlock.library.requests import Requests
-from oarlock.machine import encode_query
+from oarlock.machine.values.calls import encode_query
 
 FEW = 32
 """Naming this many queues in vain costs less than asking which of them have jobs."""

@@ -36,7 +36,7 @@ from oarlock.library.named.client.job_level import require_level
 from oarlock.library.named.client.values import values_of
 from oarlock.library.named.state.registry import check_name
 from oarlock.library.named.state.structures import Structures, check_keys
-from oarlock.library.recipes.watch import Watch
+from oarlock.library.recipes.watch import QueryWatch
 from oarlock.library.requests import Requests
 from oarlock.machine.declare import level_of
 from oarlock.machine.levels import Since
@@ -247,7 +247,7 @@ class Named(Handle):
         query: Callable[[Structures, str, *Arguments], R],
         *args: *Arguments,
         convert: Callable[[R], Any] | None = None,
-    ) -> Watch[Any]:
+    ) -> QueryWatch[Any]:
         watch = self._requests.watch(query, self.name, *args)
         if convert is not None:
             decode = watch._decode
@@ -492,15 +492,15 @@ class SetCalls(Named):
 class NamedDict(DictCalls[V]):
     """A replicated dictionary, returned by `Cluster.dict`."""
 
-    def watch(self, key: str) -> Watch[V | None]:
+    def watch(self, key: str) -> QueryWatch[V | None]:
         """Iterate over the value of a key: first the current one, then each changed one."""
         return self._watch(Structures.dict_get, key, convert=self._read)
 
-    def watch_many(self, keys: Iterable[str]) -> Watch[dict[str, V]]:
+    def watch_many(self, keys: Iterable[str]) -> QueryWatch[dict[str, V]]:
         """Watch several keys. Each result is a dictionary of those that exist, with their values."""
         return self._watch(Structures.dict_get_many, self._listed(keys, "watch_many"), convert=self._read_all)
 
-    def watch_all(self) -> Watch[dict[str, V]]:
+    def watch_all(self) -> QueryWatch[dict[str, V]]:
         """Iterate over copies of the whole dictionary: first the current one, then each changed one."""
         return self._watch(Structures.dict_copy, convert=self._read_all)
 
@@ -508,7 +508,7 @@ class NamedDict(DictCalls[V]):
 class NamedCounter(CounterCalls):
     """Replicated counts by key, returned by `Cluster.counter`."""
 
-    def watch(self, key: str) -> Watch[int]:
+    def watch(self, key: str) -> QueryWatch[int]:
         """Iterate over the count of a key: first the current one, then each changed one."""
         return self._watch(Structures.counter_get, key)
 
@@ -516,6 +516,6 @@ class NamedCounter(CounterCalls):
 class NamedSet(SetCalls):
     """A replicated set of strings, returned by `Cluster.set`."""
 
-    def watch(self, item: str) -> Watch[bool]:
+    def watch(self, item: str) -> QueryWatch[bool]:
         """Watch whether an item is in the set: yield the current answer, then each changed one."""
         return self._watch(Structures.set_contains, item)

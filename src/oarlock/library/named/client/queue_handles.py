@@ -16,7 +16,7 @@ from oarlock.library.named.state.job_messages import Page, check_keys
 from oarlock.library.named.state.job_queue import TIMESTAMP, JobState
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.recipes.job import Job
-from oarlock.library.recipes.watch import Watch
+from oarlock.library.recipes.watch import QueryWatch
 
 V = TypeVar("V")
 
@@ -180,6 +180,6 @@ class NamedQueue(QueueCalls[V]):
         """
         return self._take(ttl, timeout, attempts, retry_delay, time_limit)
 
-    def watch(self) -> Watch[int]:
+    def watch(self) -> QueryWatch[int]:
         """Iterate over the number of available items."""
         return self._watch(Structures.queue_waiting)

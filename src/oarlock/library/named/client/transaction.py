@@ -34,7 +34,7 @@ from oarlock.library.named.client.step_handles import (
 )
 from oarlock.library.named.state.steps import LoggedStep, Outcome
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.recipes.lock import Lock
+from oarlock.library.recipes.lock import ReplicaLock
 from oarlock.library.requests import Requests
 
 V = TypeVar("V")
@@ -92,7 +92,7 @@ class TransactionCalls:
     def require(self, held: Leased) -> Step[None]:
         """Require that a lock, a permit of a semaphore or a job is still held."""
         lock = getattr(held, "_lease", held)  # A blocking lock wraps one for asyncio.
-        if not isinstance(lock, Lock):
+        if not isinstance(lock, ReplicaLock):
             job = self._job(held)
             return self._plan.require(f"the job {held.token} is held", True, *job.held())
         self._check_client(lock._handle, lock._what)

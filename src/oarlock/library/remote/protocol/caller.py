@@ -26,7 +26,7 @@ from oarlock.library.remote.messages import (
 )
 from oarlock.library.remote.protocol.conversation import Conversation, Deadlines
 from oarlock.library.remote.protocol.seen import Seen, View
-from oarlock.machine import Refused, encode_open
+from oarlock.machine.built_in.sessions import Refused, encode_open
 from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.wire.framing import FRAME_BYTES_MAX
 

@@ -13,10 +13,11 @@ from typing import Any
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.library.access import QueryCall
 from oarlock.library.versions.logged_calls import call_in
-from oarlock.machine import Command, InThread, Machine, MachineAdapter, StateMachine, TakesLong, encode_call
+from oarlock.machine import Command, InThread, Machine, StateMachine, TakesLong
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.tenure import Build, runs_application
 from oarlock.machine.declare import kind_of
-from oarlock.machine.values.calls import decode_call
+from oarlock.machine.values.calls import decode_call, encode_call
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember

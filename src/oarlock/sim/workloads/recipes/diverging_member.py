@@ -9,7 +9,8 @@ from typing import Any, cast
 
 from oarlock.errors import OarlockError
 from oarlock.library.security import ServeSettings
-from oarlock.machine import Capture, CaptureFailed, MachineAdapter
+from oarlock.machine import Capture, CaptureFailed
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.lock_table import Grant, Semaphore
 from oarlock.sim.plan import DivergenceKind
 from oarlock.sim.workloads.library_member import LibraryMember

@@ -6,7 +6,7 @@ from collections.abc import Awaitable
 
 from oarlock.batteries import Counter, Dict, Locks, Parts, Queue
 from oarlock.library.handle import ClusterHandle
-from oarlock.library.recipes.watch import Watch
+from oarlock.library.recipes.watch import QueryWatch
 from oarlock.library.remote.client import Cluster
 
 
@@ -34,7 +34,7 @@ class OnParts:
     def total(self, staleness: float = 0.0) -> Awaitable[int]:
         return (self._counter.stale(staleness) if staleness else self._counter).query(Counter.get, "total")
 
-    def watch(self) -> Watch[int]:
+    def watch(self) -> QueryWatch[int]:
         return self._counter.watch(Counter.get, "total")
 
     def put(self, item: str, delay: float) -> Awaitable[object]:
@@ -63,7 +63,7 @@ class OnNames:
     def total(self, staleness: float = 0.0) -> Awaitable[int]:
         return (self._counter.stale(staleness) if staleness else self._counter).get("total")
 
-    def watch(self) -> Watch[int]:
+    def watch(self) -> QueryWatch[int]:
         return self._counter.watch("total")
 
     def put(self, item: str, delay: float) -> Awaitable[object]:

@@ -17,7 +17,8 @@ from oarlock.library.remote.endpoints import Endpoints
 from oarlock.library.remote.interface import Interface
 from oarlock.library.security import ServeSettings
 from oarlock.library.serving.listener import RemoteService
-from oarlock.machine import Machine, MachineAdapter, StateMachine
+from oarlock.machine import Machine, StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.cleanup import STEP
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder

@@ -9,9 +9,9 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from oarlock.machine import encode_call
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable
+from oarlock.machine.values.calls import encode_call
 from oarlock.sim.checks.history import HistoryVerdict, LoggedOperation, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.workloads.client_session import ClientSession, Submit
