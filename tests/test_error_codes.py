@@ -26,11 +26,9 @@ ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src/oarlock"
 
 
-def sent(error: Exception, *, with_codes: bool = True) -> Exception:
-    """Return what a client makes of an error. Members of 0.4 and earlier send no codes."""
+def sent(error: Exception) -> Exception:
+    """Return what a client makes of an error."""
     failure = msgspec.msgpack.decode(msgspec.msgpack.encode(Failure.of(error)), type=Failure)
-    if not with_codes:
-        del failure.attributes["code"]
     return failure.exception()
 
 
@@ -53,21 +51,20 @@ def test_a_retried_command_fails_with_the_code_of_its_first_attempt(raised: Exce
     cached = Outcome.of_error(FAILED, first)
     assert cached.data.decode() == f"{type(raised).__name__}: {raised}"  # This is replicated state.
     for error in (first, cached.error()):
-        assert error.code == sent(error).code == sent(error, with_codes=False).code == code
+        assert error.code == sent(error).code == code
 
 
-def test_the_text_does_not_count_if_a_member_sends_the_code() -> None:
+def test_the_code_does_not_depend_on_the_text() -> None:
     text = "this client may not administer the cluster"
     assert sent(oarlock.UsageError(text)).code == "usage_error"
-    assert sent(oarlock.UsageError(text), with_codes=False).code == "not_admin"
     assert sent(with_code(oarlock.UsageError("reworded"), "not_admin")).code == "not_admin"
     assert sent(oarlock.ResultTooLarge("applied")).code == "result_too_large"
 
 
-def test_a_wrong_argument_has_the_same_code_from_members_with_and_without_codes() -> None:
+def test_a_wrong_argument_keeps_its_code_on_the_wire() -> None:
     with pytest.raises(oarlock.UsageError) as raised:
         Methods(MachineAdapter(Archive())).call_from_json("export", [b"[]"], {})
-    assert raised.value.code == sent(raised.value, with_codes=False).code == "argument_mismatch"
+    assert raised.value.code == sent(raised.value).code == "argument_mismatch"
 
 
 def documented_codes() -> list[tuple[str, str]]:

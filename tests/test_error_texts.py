@@ -14,7 +14,6 @@ READERS_OF_TEXTS = {
     "client/watch.py": ["etcd's reason for cancelling a watch"],
     "errors.py": ["shortens a quoted timeout, and decides nothing"],
     "lab/site.py": ["edits HTML"],
-    "machine/error_texts.py": ["our own, from older releases and cached outcomes"],
     "machine/execution/on_leader/entries.py": ["our own, in a logged failure, which has no code"],
     "machine/values/gate.py": ["msgspec's"],
     "machine/encoding/reader.py": ["msgspec's"],
@@ -23,7 +22,6 @@ READERS_OF_TEXTS = {
     "sqlite/capture.py": ["SQLite's"],
     "sqlite/writer.py": ["those of `sqlite3` for a callback that had no stack left, which have no code"],
     "tls/error_messages.py": ["OpenSSL's"],
-    "transport/joining.py": ["our own, from members of 0.4, which send no code"],
 }
 """One reason for each line that may match a text, so that no exception covers a whole file."""
 SEARCHES = {"startswith", "endswith", "find", "index", "partition", "rpartition", "replace", "removeprefix"}

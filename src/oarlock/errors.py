@@ -306,8 +306,7 @@ class Busy(RequestError):
 
     _code = "busy"
     _lasting = False
-    """Whether a retry may never succeed, as at the limits on waiting callers and on disk space. This is no
-    subclass, because clients of 0.2 would not recognize one."""
+    """Whether a retry may never succeed, as at the limits on waiting callers and on disk space."""
     _is_final = False
     """Whether a session must not repeat the command, which would then run after its caller's later ones."""
     _losses = 0
@@ -392,8 +391,6 @@ class WrongVersion(RequestError):
     """
 
     _code = "wrong_version"
-
-    is_outdated = False  # compat-peer: 0.6, whose errors arrive without the attribute
 
     def __init__(self, message: str, needed: int = 0, *, is_outdated: bool = False) -> None:
         self.needed, self.is_outdated = needed, is_outdated

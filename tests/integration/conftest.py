@@ -20,7 +20,7 @@ TIME_ENOUGH = "--command-timeout=60s"
 
 @pytest.fixture(params=PEER_RELEASES)
 def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
-    """The environment variables with which `oarlock` is an earlier release that works with today's."""
+    """The environment variables with which `oarlock` is the previous release."""
     return environment_of(request.param, tmp_path_factory)
 
 

@@ -161,26 +161,10 @@ def deploy(fleet, members):
     fleet.check("a partition outlasts the healing")
 
 
-def upgrade(fleet, python):
-    fleet.start("a", python=python, place={"initial_cluster": {"a": "OWN"}, "add_self": True})
-    founder = f"http://{fleet.running['a'].address}:7001"
-    fleet.start("b", "c", python=python, place={"join": founder, "peer_url": "OWN", "add_self": True})
-    fleet.check("0.5 grows from a founder")
-    fleet.kill("b")
-    fleet.start("b", number=11)  # Members of 0.5 would not find it at a new address.
-    for old, new in zip("ac", "de", strict=True):
-        fleet.start(new)
-        fleet.terminate(old)
-    fleet.check("rolling to the new arguments")
-    fleet.kill(*"bde")
-    fleet.start(*"bde")
-    fleet.check("all restart at new addresses")
-
-
 def roll_back(fleet, python):
     place = EQUAL | {"pause": 0.05, "leaves": False, "auto_upgrade": False}
     fleet.start(*"abcd", python=python, place=place)
-    fleet.check("0.6 founds")
+    fleet.check("the previous release founds")
     for what, release in (("upgrade", sys.executable), ("rollback", python)):
         for name in "abcd":
             fleet.terminate(name)
@@ -198,8 +182,7 @@ def roll_back(fleet, python):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--upgrade", metavar="PYTHON", help="instead upgrade from this Python's Oarlock 0.5")
-    parser.add_argument("--roll-back", metavar="PYTHON", help="instead upgrade from its 0.6, and go back")
+    parser.add_argument("--roll-back", metavar="PYTHON", help="instead upgrade from its Oarlock, and go back")
     parser.add_argument("--members", type=int, default=10, help="how many start at once")
     options = parser.parse_args()
     if os.getpid() != 1:  # The namespace of processes ends all members together with this one.
@@ -207,9 +190,7 @@ def main():
         os.execvp("unshare", [*namespaces, sys.executable, "-m", __spec__.name, *sys.argv[1:]])
     directory = Path(tempfile.mkdtemp(prefix="oarlock-orchestrator-"))
     print(f"the logs are in {directory}", flush=True)
-    if options.upgrade:
-        upgrade(Orchestrator(directory), options.upgrade)
-    elif options.roll_back:
+    if options.roll_back:
         roll_back(Orchestrator(directory), options.roll_back)
     else:
         deploy(Orchestrator(directory), options.members)

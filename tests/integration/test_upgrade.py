@@ -1,4 +1,4 @@
-"""Members are upgraded from an earlier release one by one, under load, and go back to it.
+"""Members are upgraded from the previous release one by one, under load, and go back to it.
 
 The environment variable `ROUNDS` repeats this, with more data. Then some members are killed, not stopped.
 """
@@ -20,11 +20,12 @@ import pytest
 from oarlock.client import Client
 from oarlock.linearizability import REGISTER, Operation, check
 from oarlock.server.processes import HOST, MemberProcess, PortReservation, ProcessCluster
+from oarlock.transport.handshake import TOO_OLD
 from tests.integration import replicated_registers
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import status_of
 from tests.integration.upgrade_load import Load
-from tests.older_release import BUILDS_OF_0_1, RELEASE_0_3, environment_of
+from tests.older_release import FORMER_RELEASES, RELEASE_0_3, environment_of
 from tests.polling import PATIENCE, comes_true, eventually
 
 ROUNDS = int(os.environ.get("ROUNDS", "0"))
@@ -76,21 +77,14 @@ async def test_a_cluster_is_upgraded_under_load_and_goes_back(
 
 
 @pytest.mark.peers
-@pytest.mark.parametrize("release", [*BUILDS_OF_0_1, RELEASE_0_3])
-async def test_a_peer_from_before_0_4_is_rejected_but_its_data_opens(
+@pytest.mark.parametrize("release", FORMER_RELEASES)
+async def test_stopped_members_of_a_former_release_start_with_their_data(
     release: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     environments = dict.fromkeys(("m1", "m2"), environment_of(release, tmp_path_factory))
-    async with ProcessCluster(tmp_path, size=2, flags=UNSYNCED, environments=environments) as cluster:
+    flags, values = (*UNSYNCED, *SNAPSHOTS), {f"key{each}": b"%d" % each for each in range(25)}
+    async with ProcessCluster(tmp_path, size=2, flags=flags, environments=environments) as cluster:
         ids = [(await status_of(member))["id"] for member in cluster.members]
-
-        async def upgrade(member: MemberProcess) -> None:
-            await asyncio.to_thread(member.terminate)
-            member.environment = TODAY
-            member.start()
-
-        async def both_say_why() -> bool:
-            return all("to 0.4 first" in member.log_file.read_text() for member in cluster.members)
 
         async def share_a_history() -> None:
             statuses = [await status_of(member) for member in cluster.members]
@@ -98,13 +92,35 @@ async def test_a_peer_from_before_0_4_is_rejected_but_its_data_opens(
             assert statuses[0]["history"]["id"] == statuses[1]["history"]["id"] != ""
 
         async with Client(cluster.endpoints, timeout=PATIENCE) as client:
-            await client.put("key", "value")
-            await upgrade(cluster.members[0])
-            await eventually(both_say_why)
-            await upgrade(cluster.members[1])
-            await cluster.wait_ready()
-            await comes_true(share_a_history)
-            assert (await client.get("key")).kvs[0].value == b"value"
+            for key, value in values.items():
+                await client.put(key, value)
+        await asyncio.to_thread(cluster.members[0].terminate)
+        cluster.members[1].kill()
+        for member in cluster.members:
+            member.environment = TODAY
+            member.start()
+        await cluster.wait_ready()
+        await comes_true(share_a_history)
+        for member in cluster.members:
+            async with Client(member.endpoint, timeout=PATIENCE) as client:
+                assert {key: (await client.get(key)).kvs[0].value for key in values} == values
+
+
+@pytest.mark.peers
+async def test_a_peer_that_is_too_old_is_rejected_and_both_say_why(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    environments = dict.fromkeys(("m1", "m2"), environment_of(RELEASE_0_3, tmp_path_factory))
+    async with ProcessCluster(tmp_path, size=2, flags=UNSYNCED, environments=environments) as cluster:
+        upgraded = cluster.members[0]
+        await asyncio.to_thread(upgraded.terminate)
+        upgraded.environment = TODAY
+        upgraded.start()
+
+        async def both_say_why() -> bool:
+            return all(TOO_OLD in member.log_file.read_text() for member in cluster.members)
+
+        await eventually(both_say_why)
 
 
 class Program(MemberProcess):

@@ -7,7 +7,6 @@ from contextlib import ExitStack, closing
 import pytest
 
 from oarlock.server.processes import PortReservation
-from tests.older_release import RELEASE_0_5, environment_of
 from tests.polling import insist
 
 MEMBER = """
@@ -34,24 +33,15 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.parametrize(
-    ("way", "release"),
-    [
-        *(pytest.param(way, None, marks=pytest.mark.processes) for way in ("blocking", "to_thread", "lock")),
-        pytest.param("blocking", RELEASE_0_5, marks=pytest.mark.peers),
-    ],
-)
-def test_a_job_that_holds_the_gil_finishes(tmp_path, tmp_path_factory, way, release):
-    """The third member may be of 0.5, which does not tell a busy leader from a dead one."""
+@pytest.mark.processes
+@pytest.mark.parametrize("way", ["blocking", "to_thread", "lock"])
+def test_a_job_that_holds_the_gil_finishes(tmp_path, way):
     output = tmp_path / "output"
     with closing(PortReservation()) as ports, output.open("a") as file, ExitStack() as stack:
         peers = ",".join(f"{name}=http://127.0.0.1:{ports.take()}" for name in "abc")
         for name in "cab":
-            environment = environment_of(release, tmp_path_factory) if release and name == "c" else None
             command = (sys.executable, "-c", MEMBER, name, peers, way)
-            process = stack.enter_context(
-                subprocess.Popen(command, cwd=tmp_path, stdout=file, env=environment)
-            )
+            process = stack.enter_context(subprocess.Popen(command, cwd=tmp_path, stdout=file))
             stack.callback(process.kill)
 
         def has_finished():

@@ -19,7 +19,6 @@ from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 import oarlock
@@ -27,7 +26,6 @@ from oarlock.host import forked_work, native_threads
 from oarlock.library import large_captures
 from oarlock.library.backup_file import read_backup
 from oarlock.library.consistency import replica_check
-from oarlock.library.shared.messages import _different_field
 from oarlock.machine import CaptureFailed
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.raft import snapshot_permits
@@ -353,13 +351,6 @@ async def test_without_proc_a_member_does_not_fork_and_says_so_once_if_calls_wai
     await asyncio.gather(writing, sale)
     [message] = [each for each in caplog.messages if "calls wait" in each]
     assert ("/proc" in message, "shared=True" in message, children) == (True, True, [])
-
-
-def test_the_default_policy_agrees_with_that_of_a_shared_member_of_0_5() -> None:
-    default = oarlock.SnapshotPolicy()
-    assert "fork" not in msgspec.to_builtins(default)
-    assert _different_field(default, oarlock.SnapshotPolicy(fork=True)) == ""
-    assert _different_field(default, NO_FORK) == "fork"
 
 
 async def test_a_snapshot_does_not_interrupt_the_job_of_the_leader(start: Any) -> None:

@@ -687,14 +687,6 @@ NEEDED = {
         "if given != ",
         "if False and given != ",
     ): ("force flag", SERVES),
-    Clause("an empty caller of 0.2 is a learner", Vetting.answer, "replace(hello, learner=True)", "hello"): (
-        "rehearsal with release 0.2",
-        KEEPS_SERVING,
-    ),
-    Clause("a caller of 0.2 with entries is a voter", Vetting.answer, " or theirs.landmarks", ""): (
-        "sole founder, peers of release 0.2",
-        YIELDS,
-    ),
     Clause("a caller of 0.1 is rejected", Vetting.answer, "HelloRejected(TOO_OLD)", "usual"): (
         "stranger of release 0.1",
         SEPARATE,

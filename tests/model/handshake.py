@@ -328,15 +328,12 @@ class Process:
         vetting._marks._known.update(member.marks)
         vetting._has_asked = context.reached is not None
         tracker.peers = dict.fromkeys(range(-(context.reached or 0), 0), history)
-        self._release = context.release
         if context.release == "0.1":
             self.handshaker.guard = HandshakePolicy()  # it knows nothing of histories
 
     def dial(self, peer: Process, to: int, urls: tuple[str, ...]) -> HelloAccepted | HelloRejected:
         """Return the answer of a peer on which this member acts."""
         hello: Hello = self.handshaker.hello(to, urls)
-        if self._release:
-            hello = replace(hello, learner=False, process=0)
         return self.handshaker.guard.review(to, peer.handshaker.answer(hello))
 
     @property

@@ -138,7 +138,6 @@ class LifeCycle:
             "cancel replacement": lambda world, place: self._order_replacement(world, place, cancel=True),
             "skip check": lambda world, place: _stop(world, place).equip(place, skips_check=True),
             "run 0.1": lambda world, place: _stop(world, place).equip(place, release="0.1"),
-            "run 0.2": lambda world, place: _stop(world, place).equip(place, release="0.2"),
             "install bug": lambda world, place: _stop(world, place).but(buggy=True),
             "restore": self._restore,
             "restore alone": lambda world, place: self._restore(world, place, (place,)),

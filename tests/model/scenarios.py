@@ -976,21 +976,6 @@ SCENARIOS = {
         reaches=("leave file in quarantine", "deletes a quarantine"),
     ),
     # ── callers of earlier releases ────────────────────────────────────────────────────────────────
-    "rehearsal with release 0.2": Scenario(
-        {"election": 1, "add to copy": 1},
-        {"election": "d", "add to copy": "e"},
-        prelude=(SETTLE, "clone: a", "run 0.2: de"),
-        founders="a",
-        spares=2,
-        reaches=("d replaces e",),
-    ),
-    "sole founder, peers of release 0.2": Scenario(
-        {"election": 1, "wipe": 1},
-        {"wipe": "a", "election": "b"},
-        prelude=(*_ADD_OTHERS, "run 0.2: bc", SETTLE),
-        founders="a",
-        reaches=("a is suspect (split)", "gives a its seat"),
-    ),
     "stranger of release 0.1": Scenario(
         {"election": 1},
         {"election": "b"},

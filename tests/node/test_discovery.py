@@ -18,8 +18,8 @@ from tests.node.parts import ENVIRONMENT, node_in
 A, B, C = (Presence(Member(n, name, (f"http://{name}:1",)), expected=2) for n, name in enumerate("abc", 1))
 
 
-def survey_of(*found, older=()):
-    return Survey({each.member.peer_urls[0]: each for each in found}, {}, older)
+def survey_of(*found, unrecognized=()):
+    return Survey({each.member.peer_urls[0]: each for each in found}, {}, unrecognized)
 
 
 @pytest.mark.parametrize(
@@ -38,8 +38,8 @@ def test_an_empty_member_says_what_it_waits_for(found, waits_for):
     assert waits_for in decide(A, survey_of(*found)).waits_for
 
 
-def test_a_member_of_an_earlier_release_counts_as_having_data():
-    assert decide(A, survey_of(A, B, older=("http://c:1",))).join == ("http://c:1",)
+def test_an_unrecognized_answer_counts_as_having_data():
+    assert decide(A, survey_of(A, B, unrecognized=("http://c:1",))).join == ("http://c:1",)
 
 
 def test_an_initial_member_bootstraps_with_its_fellows_only_until_they_have_committed():
@@ -121,7 +121,7 @@ def test_a_founding_fails_without_its_founder_or_a_majority_of_its_voters():
     "survey",
     [
         survey_of(FOUNDER, B)._replace(silent={"c": ""}),
-        survey_of(FOUNDER, B, older=("c",)),
+        survey_of(FOUNDER, B, unrecognized=("c",)),
         survey_of(FOUNDER, replace(JOINED, last_index=2)),
         survey_of(FOUNDER, replace(JOINED, last_index=None)),
         survey_of(FOUNDER, replace(JOINED, history=History(1, id=5))),

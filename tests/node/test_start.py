@@ -107,7 +107,9 @@ async def test_a_member_without_a_disk_waits_for_the_last_reply_although_enough_
 async def test_a_sole_member_without_a_disk_waits_to_be_claimed():
     vetting, task = await beginning(Facts(initial_members=1, has_disk=False))
     assert not vetting.admitted
-    vetting.answer(Hello(1, 1, 7, 9, 1, NOWHERE[:1], history=HISTORY, process=5), HelloAccepted(1))
+    vetting.answer(
+        Hello(1, 1, 7, 9, 1, NOWHERE[:1], history=HISTORY, process=5, overtaking=True), HelloAccepted(1)
+    )
     with pytest.raises(DataLost):
         await task
 

@@ -19,6 +19,7 @@ from oarlock.raft.types import Configuration, Entry, EntryKind, HardState, Membe
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
 from oarlock.transport import TcpTransport
+from oarlock.transport.handshake import TOO_OLD
 from oarlock.wire.handshake import (
     Hello,
     HelloAccepted,
@@ -131,7 +132,7 @@ async def test_a_founder_counts_as_lost_if_a_working_cluster_looks_for_a_later_m
         events = await begin_without_data(vetting, (1, 2, 3))
         urls = ("http://127.0.0.1:9", "no URL")
         one.handshaker.answer(
-            Hello(1, 1, cluster_id, 9, looked_for, urls, 0, History(cluster_id), has_leader)
+            Hello(1, 1, cluster_id, 9, looked_for, urls, 0, History(cluster_id), has_leader, overtaking=True)
         )
         expected = [urls[:1]] * gives_up
         assert [error.peer_urls for error in events] == expected
@@ -294,8 +295,8 @@ async def test_a_leader_appends_a_no_op_unless_a_recovered_peer_lacks_an_entry(p
         assert raft.log.last_index == 3 + no_ops
 
 
-@pytest.mark.parametrize("landmarks", [(), (Landmark(60, 6),)], ids=["empty learner", "voter"])
-async def test_a_sole_member_yields_to_a_caller_of_0_2_only_if_that_has_committed_entries(landmarks) -> None:
+@pytest.mark.parametrize("is_too_old", [True, False])
+async def test_a_sole_member_does_not_yield_to_a_caller_that_is_too_old(is_too_old: bool) -> None:
     one, _ = await member(1)
     history = History(77, 5, Origin.BOOTSTRAP)
     vetting = Vetting(Incarnations(None, ()), one, HistoryTracker(1, history), patience=60)
@@ -307,7 +308,6 @@ async def test_a_sole_member_yields_to_a_caller_of_0_2_only_if_that_has_committe
             take_part=lambda: None,
             fail=errors.append,
         )
-        theirs = replace(history, landmarks=landmarks)
-        answer = one.handshaker.answer(Hello(1, 1, 77, 9, 1, ("http://127.0.0.1:9",), 0, theirs, True))
-        assert isinstance(answer, HelloRejected)
-        assert len(errors) == len(landmarks)
+        hello = Hello(1, 1, 77, 9, 1, ("http://127.0.0.1:9",), 0, history, True, overtaking=not is_too_old)
+        assert (one.handshaker.answer(hello) == HelloRejected(TOO_OLD)) is is_too_old
+        assert bool(errors) is not is_too_old

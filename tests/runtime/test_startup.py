@@ -48,12 +48,6 @@ def test_only_work_that_the_running_members_can_do_is_awaited(
     assert unfinished(statuses) == work
 
 
-def test_the_status_of_an_earlier_release_lists_no_step() -> None:
-    page = msgspec.to_builtins(member(1, Step.PUBLISH))
-    assert page.pop("starting") == ("publish",)
-    assert msgspec.convert(page, Status).starting == ()
-
-
 def test_the_manual_explains_each_step() -> None:
     manual = Path(ROOT, "docs/internals/life-cycle.md").read_text()
     assert [step for step in Step if f"| `{step}` |" not in manual] == []

@@ -1,4 +1,4 @@
-"""Clusters whose members run an earlier release and this one in turn, under every fault."""
+"""Clusters whose members run the previous release and this one in turn, under every fault."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SEEDS = scaled(1, nightly=20)
 
 @pytest.fixture(scope="module", params=PEER_RELEASES)
 def earlier(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Make an earlier release importable."""
+    """Make the previous release importable."""
     directory = tmp_path_factory.mktemp("release")
     install(extract(directory, request.param), directory)
     logging.disable(logging.CRITICAL)

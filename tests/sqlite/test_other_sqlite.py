@@ -237,12 +237,12 @@ def test_a_replay_that_returns_other_rows_is_refused_until_the_old_sqlite_has_st
     shops.check_ledger()
 
 
-def test_a_start_of_the_previous_release_in_between_loses_nothing(shops: Shops, tmp_path_factory) -> None:
+def test_the_data_of_0_8_opens_and_its_copy_is_kept_from_then_on(shops: Shops, tmp_path_factory) -> None:
     def has_one_copy() -> None:  # A new cluster has two while it replaces its initial rows.
         assert len([*shops.directory.glob("a/sqlite/*/state.db")]) == 1
 
     shops.names = "a"
-    for environment in (None, environment_of(RELEASE_0_8, tmp_path_factory), None):
+    for environment in (environment_of(RELEASE_0_8, tmp_path_factory), None):
         shops.start("a", OLD, environment)
         insist(has_one_copy)
         assert KEPT not in shops.running["a"].log

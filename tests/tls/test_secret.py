@@ -73,12 +73,11 @@ def test_an_unusable_secret_is_refused_without_being_quoted(given: Any, complain
     assert raised.value.__context__ is None
 
 
-def test_a_missing_secret_is_recognized_by_its_code_or_by_the_reply_of_release_0_5() -> None:
+def test_a_missing_secret_is_recognized_by_its_code() -> None:
     def recognizes(*fields: Any) -> bool:
         return is_secret_mismatch(HandshakeRejected(HelloRejected(*fields)))
 
     assert recognizes("any words", RejectionCode.SECRET)
-    assert recognizes("only one of the two members has a secret: give all members the same secret")
     assert not recognizes("no member with the name 'give all members the same secret'")
 
 

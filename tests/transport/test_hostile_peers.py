@@ -133,7 +133,7 @@ async def test_oversized_frame_after_the_handshake_is_refused_when_its_header_ar
         (Hello(1, 1, 1, 0, 2), "member 0"),
         (Hello(1, 1, 1, -7, 2), "member -7"),
         (Hello(7, 9, 1, 5, 2), "versions 7 to 9"),
-        (Hello(1, 1, 1, 5, 2), "upgrade all members to 0.4 first"),
+        (Hello(1, 1, 1, 5, 2), "too old for the other"),
     ],
 )
 async def test_invalid_hello_is_refused_with_a_reason(victim: Victim, hello: Hello, reason: str) -> None:

@@ -136,7 +136,7 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def secret_of(line: str) -> bytes:
-    """Remove a comment after a token. Clients send the whole line, which members of 0.2 compare."""
+    """Remove a comment after a token. Clients send the whole line."""
     token = re.split(r"\s#", line.removeprefix("\ufeff"), maxsplit=1)[0].rstrip()
     return (token if len(token) in TOKEN_LENGTHS else line).encode()
 

@@ -1,22 +1,11 @@
-"""Derives the codes of errors of which only the text is known. No other module reads our own messages.
+"""Derives the code of a command's failure from its text. No other module reads our own messages.
 
-Two kinds of errors lack their code:
-
-- A session caches a command's exception as text. That is replicated state, so it cannot gain a field.
-- Members of 0.4 and earlier send no codes.
+A session caches a command's exception as text. That is replicated state, so it cannot gain a field.
 """
 
 from __future__ import annotations
 
-import re
-
-from oarlock.errors import CommandFailed, UsageError, with_code
-
-_USAGE_CODES = {  # compat-peer: 0.4
-    "unknown_query": re.compile(r"the member's .* has no query "),
-    "not_admin": re.compile(r"this client may not administer the cluster"),
-    "argument_mismatch": re.compile(r"\S+: argument \w+ does not match: "),
-}
+from oarlock.errors import CommandFailed, with_code
 
 
 def command_failure(text: str) -> CommandFailed:
@@ -26,13 +15,3 @@ def command_failure(text: str) -> CommandFailed:
     """
     failure = CommandFailed(text)
     return with_code(failure, "full") if text.startswith("Full: ") else failure
-
-
-def add_missing_code(error: Exception) -> None:  # compat-peer: 0.4
-    """Give an error from a member that sends no codes the code that today's members would send."""
-    if type(error) is CommandFailed:
-        error.code = command_failure(str(error)).code
-    elif type(error) is UsageError:
-        for code, pattern in _USAGE_CODES.items():
-            if pattern.match(str(error)):
-                error.code = code

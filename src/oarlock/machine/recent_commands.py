@@ -35,9 +35,8 @@ class CommandRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """For a command that may be half done: the reason of the `Gap` that takes its place."""
 
     @classmethod
-    def of_failure(cls, index: int, call: bytes, why: str) -> CommandRecord:
-        # compat-client: 0.6, whose workers decode the call, and announce a gap because it has no result
-        return cls(index, bytes(call), b"", failure=why)
+    def of_failure(cls, index: int, why: str) -> CommandRecord:
+        return cls(index, b"", b"", failure=why)
 
     @property
     def size(self) -> int:

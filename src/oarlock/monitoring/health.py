@@ -6,7 +6,7 @@ import asyncio
 from typing import NamedTuple, Protocol
 
 from oarlock.errors import RequestError
-from oarlock.runtime.startup import AWAITS_VOTE, Step, connected
+from oarlock.runtime.startup import connected
 from oarlock.runtime.status import MachineStatus, Status
 
 
@@ -96,8 +96,6 @@ def _awaited_voters(status: Status) -> str:
 def _deployment_problem(status: Status) -> str:
     if status.disk.blocked:
         return "this member's disk is full"
-    if Step.PROMOTION in status.starting:
-        return status.unready or AWAITS_VOTE  # compat-peer: 0.6, whose shared member gives no reason
     return status.unready
 
 

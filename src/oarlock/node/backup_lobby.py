@@ -56,7 +56,11 @@ class BackupLobby(Lobby):
         survey = await self._survey((*settings.join, *fellows))
         if not self._initial:
             decision = backup_bootstrap.decide(self._own, survey, offer)
-        elif survey.older or any(each.has_leader for each in survey.found.values()) or self._is_claimed():
+        elif (
+            survey.unrecognized
+            or any(each.has_leader for each in survey.found.values())
+            or self._is_claimed()
+        ):
             return await self._as_usual()  # That cluster gives this member a new ID.
         else:
             decision = self._decide_as_initial(self._initial, survey, offer)

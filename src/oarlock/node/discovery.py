@@ -34,8 +34,8 @@ class Survey(NamedTuple):
     found: Mapping[str, Presence]
     silent: Mapping[str, str]
     """Why an address has given no answer, or a name no address."""
-    older: tuple[str, ...] = ()
-    """The members that reject the question, as those of release 0.5 do. They count as having data."""
+    unrecognized: tuple[str, ...] = ()
+    """The addresses with any other answer. They count as having data, which prevents a second bootstrap."""
 
 
 class Decision(NamedTuple):
@@ -109,7 +109,7 @@ def bootstrap_has_failed(own: Presence, voters: Sequence[NodeId], survey: Survey
         voters: the voters in its log, if it has one.
     """
     found = {each.member.id: each for each in survey.found.values()}
-    if survey.silent or survey.older or not all(map(is_blank, found.values())):
+    if survey.silent or survey.unrecognized or not all(map(is_blank, found.values())):
         return False
     if own.member.id not in found or len(found) < own.expected:
         return False  # DNS may omit those that are down.
@@ -125,7 +125,7 @@ def _join_or_wait(survey: Survey) -> Decision | None:
     if len(serving) > 1:
         return Decision(waits_for=f"an operator: {listed(sorted(serving.values()))} are different clusters")
     led = [url for url in clusters if survey.found[url].has_leader]
-    if members := led[:_ASKED_MAX] or [*survey.older, *clusters]:
+    if members := led[:_ASKED_MAX] or [*survey.unrecognized, *clusters]:
         return Decision(join=tuple(members))
     if survey.silent:
         return Decision(waits_for=listed([f"{url} ({why})" for url, why in sorted(survey.silent.items())]))

@@ -89,7 +89,7 @@ class Lobby(HandshakePolicy):
         for url in list(self._seen_at):
             if url not in result.silent:
                 self._seen_at[url] = now
-                is_member = url in result.older or not discovery.is_blank(result.found[url])
+                is_member = url in result.unrecognized or not discovery.is_blank(result.found[url])
                 if is_member and self._settings.data_dir is not None:
                     self._with_data.add(url)
                 else:

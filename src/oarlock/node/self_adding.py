@@ -3,7 +3,7 @@
 A *newcomer* names a new ID in its join request. The member that it asks adds it as a learner, with an
 ordinary membership change. The learner then requests its own promotion whenever the cluster has fewer voters
 than it wants. The leader refuses that request until the learner has caught up, and if the configuration has
-changed since the learner counted the voters. So the log holds nothing that release 0.4 does not know.
+changed since the learner counted the voters.
 
 The IDs of newcomers begin with a fixed prefix, which tells them from the learners that an operator has added.
 Those never promote themselves. Neither does a member that was a voter and has been demoted. With

@@ -1,7 +1,7 @@
 """Looks up the addresses in `join`, and asks who runs at each of them.
 
-The question is a join request that names no member, so every release rejects it and changes nothing. From
-release 0.6 on, both the request and the rejection carry a `Presence`.
+The question is a join request that names no member, so it is rejected and changes nothing. Both the request
+and the rejection carry a `Presence`.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ async def survey(urls: Iterable[str], own: Presence, environment: Environment) -
     asked = list(urls)
     found: dict[str, Presence] = {}
     silent = dict.fromkeys(asked[ADDRESSES_MAX:], "too many addresses")
-    older: list[str] = []
+    unrecognized: list[str] = []
 
     async def ask(url: str) -> None:
         address = parse_peer_url(url)
@@ -77,7 +77,7 @@ async def survey(urls: Iterable[str], own: Presence, environment: Environment) -
             silent[url] = explained(error, address)
         else:
             if not isinstance(answer, HelloRejected) or answer.code == RejectionCode.OTHER:
-                older.append(url)  # compat-peer: 0.5
+                unrecognized.append(url)
             elif answer.presence is not None and is_valid(answer.presence):
                 found[url] = answer.presence
             elif answer.code == RejectionCode.LATER:
@@ -88,7 +88,7 @@ async def survey(urls: Iterable[str], own: Presence, environment: Environment) -
     async with asyncio.TaskGroup() as questions:
         for url in asked[:ADDRESSES_MAX]:
             await asyncio.wait([questions.create_task(ask(url))], timeout=_HEAD_START_SECONDS)
-    return Survey(found, silent, tuple(older))
+    return Survey(found, silent, tuple(unrecognized))
 
 
 def is_valid(presence: Presence) -> bool:

@@ -310,11 +310,8 @@ class Vetting(HandshakePolicy):
         )
 
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
-        if (theirs := hello.history) is None:
-            return HelloRejected(TOO_OLD)
-        # A caller that is rejected for its release can still reveal that this member has lost its data.
-        if not (hello.process or theirs.landmarks) and self._standing().alone:  # compat-peer: 0.2
-            hello = replace(hello, learner=True)  # 0.2 does not say so, but a voter has committed entries
+        if (theirs := hello.history) is None or not hello.overtaking:
+            return HelloRejected(TOO_OLD)  # What such a caller says is no evidence about this member.
         known = hello.sender in (*self._configuration().ids, *self._transport.peer_status())
         if isinstance(usual, HelloAccepted) and not rules.admits(hello, known=known):
             usual = HelloRejected(f"it does not know the learner {hello.sender:x}", RejectionCode.BUSY)

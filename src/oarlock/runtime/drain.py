@@ -37,7 +37,7 @@ from oarlock.runtime.settings import Host
 
 _POLL_SECONDS = 0.005
 _DRAIN_TIMEOUTS = 1.0
-"""For how many election timeouts a member waits for the commits. A leader of Oarlock 0.8 does not answer."""
+"""For how many election timeouts a member waits for the commits."""
 _NOTICE_TIMEOUTS = 0.5
 """For how many election timeouts a notice counts, and a member's last messages may follow it."""
 _LAG_ENTRIES_MAX = 4096

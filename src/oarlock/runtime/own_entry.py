@@ -1,7 +1,7 @@
 """Keeps a member's own entry in the configuration up to date: its address, its attributes and its vote.
 
-`wanted_changes` decides, and `OwnEntry` proposes. The member makes these changes itself, because a leader of
-an earlier release would not. `oarlock.node.planning` has the changes that concern other members.
+`wanted_changes` decides, and `OwnEntry` proposes. `oarlock.node.planning` has the changes that concern other
+members.
 """
 
 from __future__ import annotations

@@ -588,11 +588,6 @@ class Runtime:
         if self.removed.done():
             raise Stopped("this member was removed from the cluster")
 
-    def propose_while_halted(self, data: bytes, timeout: float) -> None:
-        """Send a command to the leader, although this member will not learn its result. Raises `Busy`."""
-        self._running().schedule()
-        self._proposals.add(data, lambda result, error: None, None, timeout, self._loop.time(), ANY)
-
     def append(self, data: bytes) -> Index:
         """Propose a command on the leader now, ignoring its result. Raises `NotLeader` or `Busy`."""
         self._running().schedule()

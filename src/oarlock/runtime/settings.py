@@ -69,8 +69,7 @@ class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):
             raise UsageError(f"limits: command_timeout must be positive, not {self.command_timeout}")
 
 
-# compat-peer: 0.5. Its shared member cannot decode `fork=None`, so defaults are omitted.
-class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """When a member writes a snapshot, and how much of the log it then keeps.
 
     Raises:

@@ -480,7 +480,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     waiting: str = ""
     """What the member is waiting for before it can participate in its cluster; otherwise ""."""
     starting: tuple[str, ...] = ()
-    """The unfinished startup steps: see `oarlock.runtime.startup`. Releases before 0.4 list none."""
+    """The unfinished startup steps: see `oarlock.runtime.startup`."""
     peer_url: str = ""
     """Where this member runs now. The configuration may still have an earlier address."""
     unready: str = ""
@@ -491,7 +491,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     certificate_days: float | None = None
     """Days until the certificate of a ready member expires."""
     ready: ReadyStatus | None = None
-    """None unless this is a ready member of Oarlock 0.4 or later."""
+    """None unless this is a ready member."""
 
 
 def hexadecimal(node_id: int) -> str:

@@ -48,9 +48,6 @@ SILENCE_CHECK_SECONDS = 2.0
 SILENT_CHECKS_MAX = 10
 """A running peer sends and returns an echo every five seconds. A proxy, however, keeps acknowledging data
 after the host behind it has died, and that connection would keep the peer's next process out."""
-_NO_SECRET_WITHOUT_CODE = HelloRejected(  # compat-peer: 0.5
-    "only one of the two members has a secret: give all members the same secret"
-)
 
 
 class HandshakeRejected(Exception):
@@ -264,7 +261,7 @@ def explained(error: BaseException, address: Address) -> str:
 def is_secret_mismatch(error: BaseException) -> bool:
     """Return whether an attempt to connect failed because the members do not have the same secret."""
     if isinstance(error, HandshakeRejected):
-        return error.rejection.code == RejectionCode.SECRET or error.rejection == _NO_SECRET_WITHOUT_CODE
+        return error.rejection.code == RejectionCode.SECRET
     return isinstance(error, SecretMismatch)
 
 

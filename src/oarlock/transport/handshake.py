@@ -14,8 +14,8 @@ from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, RejectionCode
 
 TOO_OLD = (
-    "one of the two members runs a release before Oarlock 0.4: upgrade all members to 0.4 first, or stop "
-    "them all and upgrade them at once"
+    "one of the two members runs a release of Oarlock that is too old for the other: stop all members, and "
+    "upgrade them at once"
 )
 
 

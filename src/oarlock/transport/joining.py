@@ -48,12 +48,6 @@ STARTING = HelloRejected(
     "this member is starting and does not know the cluster yet: ask another one", RejectionCode.LATER
 )
 _PIECE_BYTES = 1 << 16
-_NO_MEMBER_IN_0_4 = "no member with "
-"""How release 0.4, which has no code for it, begins its reply to a newcomer. It only selects the advice."""
-_CANNOT_ADD = (
-    "it runs Oarlock 0.4 or earlier, which lets no member add itself: upgrade it, join through an upgraded "
-    "member, or call `add_member` first"
-)
 
 
 Ask = Callable[[Address, Join], Awaitable[JoinResponse | HelloRejected]]
@@ -147,7 +141,7 @@ async def ask_to_join(
             mismatches += isinstance(answer, SecretMismatch)
             answers.append(f"{address}: {explained(answer, address)}")
             continue
-        answers.append(f"{address}: {_reason(join, answer)}")
+        answers.append(f"{address}: {answer.reason[:REASON_CHARACTERS_MAX]}")
         if answer.presence is None:  # Otherwise, it is in no cluster, and so speaks for none.
             codes.append(answer.code)
     line = f"cannot join the cluster: {'; '.join(answers)}"
@@ -192,12 +186,6 @@ def _is_final(outcome: _Outcome) -> bool:
             outcome.code == RejectionCode.TOKEN
         )  # The next member may not know the token, and admit anyone.
     return isinstance(outcome, JoinResponse)
-
-
-def _reason(join: Join, rejection: HelloRejected) -> str:
-    if join.newcomer and not join.lost and rejection.reason.startswith(_NO_MEMBER_IN_0_4):
-        return _CANNOT_ADD  # compat-peer: 0.4
-    return rejection.reason[:REASON_CHARACTERS_MAX]
 
 
 def member_for(configuration: Configuration, join: Join) -> Member | HelloRejected:

@@ -19,7 +19,7 @@ An initial member that reconnects with a different data directory ID has lost it
 `oarlock.node.bootstrap` explains the rule.
 
 Both sides also describe the origin of their logs (`History`), because clusters with unrelated logs may have
-the same cluster ID. A peer that sends none runs release 0.1, and is rejected.
+the same cluster ID. A peer that sends none is rejected.
 
 The handshake prevents a misconfigured address from linking two different clusters, whose members could
 otherwise vote in each other's elections. The handshake does not authenticate peers: use mutual TLS for that.
@@ -69,7 +69,7 @@ class RejectionCode(enum.IntEnum):
     HISTORY = 8
     """The logs of the two members have different origins, or contain different committed entries."""
     NO_MEMBER = 9
-    """The join request is valid, but names no member. Releases before 0.6 send OTHER instead."""
+    """The join request is valid, but names no member."""
     SECRET = 10
     """The accepting member has a secret, and the connecting one has none."""
     TOKEN = 11
@@ -144,7 +144,6 @@ class Presence(msgspec.Struct, frozen=True, array_like=True):
     """In a reply to a member of the same history: the peers to which it is connected, and where."""
     has_disk: bool = True
     is_stopping: bool = False
-    """Release 0.6 neither sends nor reads the fields from here on."""
     last_index: int | None = None
     """With data: where its log ends."""
     replaces_caller: bool = False
@@ -179,7 +178,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=
     """A random number that tells the sender from a running copy of it; 0 if it is not known."""
     overtaking: bool = False
     """Whether the sender accepts messages in the reverse direction of this connection, and knows `Heartbeat`.
-    See `oarlock.raft.backlog`. Members set it from release 0.4 on, and one that does not is rejected."""
+    See `oarlock.raft.backlog`. A member that does not set it is rejected as too old."""
 
 
 class HelloAccepted(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=2):
@@ -260,10 +259,10 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     history: History | None = None
     """Identifies the cluster that the server must rejoin; None if any cluster is acceptable."""
     newcomer: int = 0
-    """The ID under which the server asks to be added, if it is no member; otherwise 0. Release 0.4 ignores
-    it. See `oarlock.node.self_adding`."""
+    """The ID under which the server asks to be added, if it is no member; otherwise 0.
+    See `oarlock.node.self_adding`."""
     token: str = ""
-    """The cluster token that the server names, if any. Releases before 0.6 ignore the fields from here on."""
+    """The cluster token that the server names, if any."""
     by_name: bool = False
     """Whether the server's name identifies it, because its address may have been another member's."""
     former: int = 0

@@ -255,5 +255,5 @@ def test_a_state_is_final_only_after_the_deployment(sources: tuple[int, ...], is
 def test_a_deployment_is_not_finished_while_a_voter_is_silent_or_has_other_code() -> None:
     same, other = (StateChecksums(50, {}, sources=each, deployed=Deployed(1, True, True)) for each in (0, 1))
     assert rules.is_deployment_finished(THREE, 1, {1: same, 2: same, 3: same})
-    for third in ({}, {3: other}, {3: StateChecksums(50, {})}):
+    for third in ({}, {3: other}):
         assert not rules.is_deployment_finished(THREE, 1, {1: same, 2: same} | third)

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -19,7 +17,6 @@ from oarlock.node.instance import MemberInstance
 from oarlock.storage import files
 from oarlock.tls.authority import Authority
 from tests.library.fleet import Counter, Fleet, fleet_in
-from tests.older_release import environment_of
 from tests.polling import PATIENCE, until, until_started
 
 pytestmark = pytest.mark.slow
@@ -219,46 +216,6 @@ async def test_a_shared_member_without_asyncio_adds_itself_and_leaves(fleet: Fle
     await fleet.start("a")
     assert await asyncio.to_thread(come_and_go) == 5
     await until(lambda: [member.name for member in fleet["a"].members] == ["a"])
-
-
-_FOUNDER = """
-import sys, oarlock.sync
-from tests.library.fleet import Counter
-directory, own, other = sys.argv[1:]
-settings = {"initial_cluster": {"a": own}, "priority": 1, "request_timeout": 60}
-with oarlock.sync.Replica(Counter(), name="a", data_dir=directory, **settings) as replica:
-    replica.add_member("b", other)
-    print("added", flush=True)
-    sys.stdin.read()
-"""
-
-
-@pytest.mark.peers
-@pytest.mark.usefixtures("_first_refusals_count")
-async def test_a_leader_of_0_4_admits_nobody_itself_but_carries_out_the_changes(
-    fleet: Fleet, tmp_path_factory: pytest.TempPathFactory
-) -> None:
-    founder = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-c", _FOUNDER, fleet.directory / "a", fleet.url("a"), fleet.url("b")),
-        env=os.environ | environment_of("5949400d", tmp_path_factory),
-        cwd=Path(__file__).parents[3],
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-    )
-    try:
-        assert await founder.stdout.readline() == b"added\n"
-        await fleet.start("b")
-        with pytest.raises(oarlock.UsageError, match=r"runs Oarlock 0\.4 or earlier"):
-            await fleet.start("c")
-        await fleet.start("c", join=fleet.url("b"))
-        await fleet.until_voters("abc")
-        await until(lambda: fleet["c"].leader == "a")
-        await fleet["c"].leave()
-        await fleet.stop("c")
-        await fleet.until_voters("ab")
-    finally:
-        founder.kill()
-        await founder.wait()
 
 
 @pytest.mark.parametrize(

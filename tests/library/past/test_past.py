@@ -34,7 +34,6 @@ from tests.library.stores import (
     StoreWithPrices,
     StoreWithSharedList,
 )
-from tests.older_release import RELEASE_0_5, environment_of
 from tests.polling import PATIENCE, insist
 
 pytestmark = pytest.mark.slow
@@ -357,23 +356,10 @@ def test_the_archive_can_be_turned_off(member: Make, data: Path) -> None:
         assert any(data.glob("archive/*")) is is_kept
 
 
-OLD_MEMBER = """
-import sys, oarlock.sync
-from stores import Store
-options = {"election_timeout": 0.1, "heartbeat_interval": 0.02, "request_timeout": 60}
-options["snapshots"] = oarlock.SnapshotPolicy(trailing_entries=0)
-options |= {"name": "a", "data_dir": sys.argv[1], "initial_cluster": sys.argv[2]}
-with oarlock.sync.Replica(Store(), **options) as a:
-    for _ in range(40):  # These fill a segment, which the snapshot then replaces.
-        result = a.submit(Store.add, 0, 25)
-    print(result, a.snapshot())
-"""
-
-
-@pytest.mark.peers
-def test_0_5_opens_a_directory_with_an_archive_and_leaves_a_gap(
-    member: Make, data: Path, url: str, tmp_path_factory: pytest.TempPathFactory
+def test_the_states_on_both_sides_of_a_gap_in_the_archive_are_reached(
+    member: Make, data: Path, tmp_path: Path
 ) -> None:
+    """Releases up to 0.5 have left such a gap, because they neither added to the archive nor deleted it."""
     with member(Store()) as replica:
         fill(replica, 1)
         replica.submit(Store.add, 0, 1)
@@ -384,21 +370,15 @@ def test_0_5_opens_a_directory_with_an_archive_and_leaves_a_gap(
         insist(lambda: has_archived_entry(data, early))
         for key in range(30):
             replica.submit(Store.add, key, 1)
-    archived = sorted(data.glob("archive/*"))
-    done = subprocess.run(
-        [sys.executable, "-c", OLD_MEMBER, data, f"a={url}"],
-        env=os.environ | environment_of(RELEASE_0_5, tmp_path_factory),
-        cwd=Path(__file__).parents[1],
-        capture_output=True,
-        text=True,
-        timeout=PATIENCE,
-    )
-    assert done.returncode == 0, done.stderr
-    result, rolled_back = map(int, done.stdout.split())
-    assert (result, sorted(data.glob("archive/*"))) == (1003, archived)
+    shutil.move(data / "archive", tmp_path / "aside")
+    with member(Store(), archive_seconds=0) as replica:
+        for _ in range(40):  # These fill a segment, which the snapshot then replaces.
+            replica.submit(Store.add, 0, 25)
+        in_gap = replica.snapshot()
+    shutil.copytree(tmp_path / "aside", data / "archive", dirs_exist_ok=True)
     with member(Store()) as replica:
         late = fill(replica, 1)
         fill(replica, 1)
     assert (rows_at(data, early)[0], rows_at(data, late)[0]) == (2, 1004)
     with pytest.raises(oarlock.StorageError, match="are missing"):
-        rows_at(data, rolled_back - 1)
+        rows_at(data, in_gap - 1)

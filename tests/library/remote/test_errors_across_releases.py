@@ -1,4 +1,4 @@
-"""Today's release reads the exceptions of the releases since 0.3, and they read today's."""
+"""Today's release reads the exceptions of the previous release, which reads today's."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from itertools import product
 
 import msgspec
 import pytest
@@ -18,7 +17,7 @@ from oarlock.library.remote.json_calls import call_with_json
 from oarlock.server.processes import HOST, PortReservation
 from tests.library.remote import exception_samples
 from tests.library.remote.exception_samples import COMMANDS, RESULT_BYTES, Archive
-from tests.older_release import PEER_RELEASES, RELEASE_0_3, environment_of
+from tests.older_release import PEER_RELEASES, environment_of
 from tests.polling import PATIENCE
 
 pytestmark = [pytest.mark.peers, pytest.mark.processes]
@@ -27,14 +26,9 @@ TODAY: dict[str, str] = {}
 PROGRAM = (sys.executable, "-P", exception_samples.__file__)
 
 
-@pytest.fixture(params=[pytest.param(RELEASE_0_3, id="0.3"), *PEER_RELEASES])
-def commit(request: pytest.FixtureRequest) -> str:
-    return request.param
-
-
-@pytest.fixture
-def older(commit: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    return environment_of(commit, tmp_path_factory)
+@pytest.fixture(params=PEER_RELEASES)
+def older(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    return environment_of(request.param, tmp_path_factory)
 
 
 def run(release: dict[str, str], *arguments: str, given: bytes = b"") -> bytes:
@@ -57,7 +51,7 @@ def member_of(release: dict[str, str]) -> Iterator[str]:
                 process.kill()
 
 
-def test_every_exception_keeps_its_class_in_both_directions(commit: str, older: dict[str, str]) -> None:
+def test_every_exception_keeps_its_class_in_both_directions(older: dict[str, str]) -> None:
     written = run(older, "write")
     theirs, ours = msgspec.msgpack.decode(written, type=dict[str, Failure]), exception_samples.samples()
     assert {"Refused", "NotEnabled", "cause Full", "server.Compacted"} < theirs.keys() <= ours.keys()
@@ -68,19 +62,13 @@ def test_every_exception_keeps_its_class_in_both_directions(commit: str, older: 
     # The errors of the key-value store travel as etcd's status codes, so a client need not accept them.
     assert all(here["usual"][name] == kind for name, kind in expected.items() if "server." not in name)
 
-    sent = {name: ours[name].for_0_3() if commit == RELEASE_0_3 else ours[name] for name in theirs}
+    sent = {name: ours[name] for name in theirs}
     there = msgspec.msgpack.decode(run(older, "read", given=msgspec.msgpack.encode(sent)))
     assert there["any"] == expected
     assert there["usual"] == msgspec.msgpack.decode(run(older, "read", given=written))["usual"]
 
 
-@pytest.mark.parametrize(
-    ("commit", "older_side"),
-    [
-        (RELEASE_0_3, "client"),
-        *product([release.values[0] for release in PEER_RELEASES], ("client", "member")),
-    ],
-)
+@pytest.mark.parametrize("older_side", ["client", "member"])
 def test_commands_that_are_refused_for_their_large_results_are_retried(
     older: dict[str, str], older_side: str
 ) -> None:
@@ -89,8 +77,7 @@ def test_commands_that_are_refused_for_their_large_results_are_retried(
         assert int(run(client, "client", url)) == COMMANDS * RESULT_BYTES
 
 
-@pytest.mark.parametrize("commit", PEER_RELEASES)
-async def test_the_errors_of_an_older_member_get_their_codes(older: dict[str, str]) -> None:
+async def test_the_errors_of_an_older_member_keep_their_codes(older: dict[str, str]) -> None:
     class Newer(Archive):
         @oarlock.query
         def size(self) -> int:

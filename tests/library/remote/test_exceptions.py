@@ -123,6 +123,6 @@ def test_data_that_the_client_cannot_rebuild_stays_text(tree: Any) -> None:
     assert received(failure, any_imported).args == ("text",)
 
 
-def test_an_older_client_gets_the_same_text_as_before() -> None:
+def test_a_client_that_ignores_the_exact_data_gets_text() -> None:
     failure = Failure.of(Declined([Decimal(1)]))
     assert (failure.arguments, failure.attributes) == (["[Decimal('1')]"], {"value": "[Decimal('1')]"})

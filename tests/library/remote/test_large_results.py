@@ -12,13 +12,11 @@ from typing import Any
 
 import msgspec
 import pytest
-from msgspec.structs import replace
 
 import oarlock
 from oarlock.batteries import Dict
 from oarlock.library import results
 from oarlock.library.methods import Methods
-from oarlock.library.remote.failures import Failure
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import Call, encode_query, spec_of
 from oarlock.machine.values.results import Results
@@ -84,11 +82,6 @@ async def test_the_error_says_that_the_command_was_applied(members: Members) -> 
         await client.submit(Exporter.export)
     assert type(raised.value) is oarlock.ResultTooLarge
     assert await client.submit(Exporter.spend, "exports", 1) == 0
-
-
-def test_a_client_of_0_2_gets_no_error_that_invites_a_retry() -> None:
-    failure = replace(Failure.of(oarlock.ResultTooLarge("applied")), subclass="")  # it ignores this field
-    assert type(failure.exception()) is oarlock.OarlockError
 
 
 @pytest.mark.parametrize(

@@ -276,10 +276,10 @@ def test_a_handshake_needs_a_heartbeat_of_a_known_version():
         assert type(as_heartbeat(notice, any_imported)) is WireError
 
 
-def test_a_member_from_before_0_4_is_refused_with_advice():
+def test_a_member_that_is_too_old_is_refused_with_advice():
     refusal = as_heartbeat(replace(OWN, level=0), any_imported)
     assert type(refusal) is oarlock.UsageError
-    assert "upgrade the members to 0.4 first" in str(refusal)
+    assert "upgrade the members first" in str(refusal)
 
 
 @pytest.mark.parametrize(

@@ -153,8 +153,8 @@ async def test_a_member_confirms_its_state_again_after_a_suspend(members, monkey
 def test_the_age_on_the_member_counts_and_the_size_is_bounded():
     cache = read_cache.ReadCache()
     cache.add(b"a", Result(b"1", 5, age=0.75), sent_at=100.0)
-    cache.add(b"of 0.2", Result(b"1", 5), sent_at=100.0)
-    assert [cache.get(b"a", 5, 99.25), cache.get(b"a", 5, 99.5), cache.get(b"of 0.2", 5, 0)] == [
+    cache.add(b"no age", Result(b"1", 5), sent_at=100.0)
+    assert [cache.get(b"a", 5, 99.25), cache.get(b"a", 5, 99.5), cache.get(b"no age", 5, 0)] == [
         b"1",
         None,
         None,

@@ -7,7 +7,7 @@ import pytest
 
 import oarlock
 from oarlock.library.remote.failures import Failure, known_to
-from oarlock.library.remote.wire_names import MODULES, MODULES_OF_0_3, pinned_class
+from oarlock.library.remote.wire_names import MODULES, pinned_class
 from oarlock.machine.built_in.sessions import Refused
 from tests.library.remote.exception_samples import error_classes, label
 
@@ -36,18 +36,9 @@ RELEASED = """
 FIND = known_to([oarlock.StateMachine()])
 
 
-def names_in(modules: dict[str, str]) -> set[str]:
-    return {f"{module}.{name}".removeprefix("oarlock.") for name, module in modules.items()}
-
-
 def test_the_names_on_the_wire_never_change() -> None:
-    assert names_in(MODULES) == set(RELEASED.split())
-    assert names_in(MODULES_OF_0_3) - names_in(MODULES) == {
-        "library.consistency.replay_check.ReplayDiffers",
-        "machine.calls.UnreadableResult",
-        "machine.extensions.NotEnabled",
-        "machine.sessions.Refused",
-    }
+    names = {f"{module}.{name}".removeprefix("oarlock.") for name, module in MODULES.items()}
+    assert names == set(RELEASED.split())
 
 
 @pytest.mark.slow
@@ -65,20 +56,12 @@ def test_a_class_that_moves_keeps_its_name(monkeypatch: pytest.MonkeyPatch) -> N
     assert type(before.exception(FIND)) is Refused
 
 
-def test_the_names_of_0_3_are_written_for_its_clients_and_are_read() -> None:
-    failed = oarlock.CommandFailed("Refused: later")
-    failed.__cause__ = Refused("later")
-    failure = Failure.of(failed).for_0_3()
-    assert (failure.module, failure.cause.module) == ("oarlock.errors", "oarlock.machine.sessions")
-    assert type(failure.exception(FIND).__cause__) is Refused
-
-
 class Busy(oarlock.Busy):
     """An application's exception with the name of one of ours."""
 
 
 def test_an_application_s_class_is_not_taken_for_ours() -> None:
     failure = Failure.of(Busy("mine"))
-    assert failure.module == failure.for_0_3().module == __name__
+    assert failure.module == __name__
     assert type(failure.exception()) is Busy
     assert type(msgspec.structs.replace(failure, module="oarlock.errors").exception()) is oarlock.Busy

@@ -59,7 +59,7 @@ def run_workers(directory: Path, url: str, environments: list[dict[str, str]]) -
 
 
 @pytest.mark.parametrize("is_upgrade", [True, False], ids=["upgrade", "rollback"])
-@pytest.mark.parametrize("release", PEER_RELEASES[-1:])
+@pytest.mark.parametrize("release", PEER_RELEASES)
 async def test_a_worker_joins_the_member_of_another_release(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, release: str, is_upgrade: bool
 ) -> None:

@@ -173,8 +173,7 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
     if is_running(data_dir):
         deliver = write
         _request_snapshot(data_dir, timeout)
-        with suppress(OarlockError):  # compat-peer: 0.7
-            build = response_to(data_dir, "build", timeout)
+        build = response_to(data_dir, "build", timeout)
         warn_of(data_dir, "omissions", timeout)
     elif not Past(data_dir).is_all_in_snapshot():
         from oarlock.cli.replica.past import MemberPast
@@ -249,8 +248,7 @@ def warn_of(data_dir: Path, request: str, timeout: float) -> None:
     try:
         send_request(data_dir, request, timeout)
     except OarlockError as error:
-        if error.code != "unsupported_request":  # The member runs an earlier release.
-            click.echo(f"Warning: {error}", err=True)
+        click.echo(f"Warning: {error}", err=True)
 
 
 def show_backup(file: Path | str, *, as_json: bool = False) -> bool:

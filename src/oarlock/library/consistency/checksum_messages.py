@@ -56,8 +56,7 @@ class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
     """The sender's `Code.sources`."""
     ran_new_logic: bool = False
     """Whether the sender has run a command that its latest deployment has changed."""
-    deployed: Deployed | None = None
-    """None if the sender runs Oarlock 0.6 or earlier."""
+    deployed: Deployed = Deployed(0, is_unsettled=False, may_differ=False)
 
 
 class Suspect(msgspec.Struct, frozen=True, tag="suspect"):

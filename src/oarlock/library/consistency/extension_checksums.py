@@ -36,8 +36,7 @@ def extension_sums(adapter: MachineAdapter) -> StateSums:
 def mark_disabled(stated: Mapping[NodeId, ParsedSums]) -> Mapping[NodeId, ParsedSums]:
     """Add placeholder checksums, so that members mismatch if only some have enabled the built-in locks.
 
-    The receiver adds the placeholder. If members sent it themselves, members that run 0.1 would never report
-    a matching checksum.
+    The receiver adds the placeholder.
     """
     locks = parse_key(_LOCKS)
     if not any(locks in sums for sums in stated.values()):

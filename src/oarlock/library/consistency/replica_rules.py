@@ -216,12 +216,9 @@ def repair_sources(
 def is_deployment_finished(
     configuration: Configuration, member: NodeId, latest: Mapping[NodeId, StateChecksums]
 ) -> bool:
-    """Whether all voters have reported, run a member's code, and decide by `final_source`."""
+    """Whether all voters have reported, and run a member's code."""
     return all(
-        each in latest
-        and latest[each].sources == latest[member].sources
-        and latest[each].deployed is not None
-        for each in configuration.voters
+        each in latest and latest[each].sources == latest[member].sources for each in configuration.voters
     )
 
 
@@ -237,7 +234,7 @@ def final_source(
     The state of the most voters wins, so the choice stays the same once one of them has followed it. In a
     tie, the state of the *eldest* wins, which has run the present code longest.
     """
-    deployed = {each: found for each in stated if (found := latest[each].deployed) is not None}
+    deployed = {each: latest[each].deployed for each in stated}
     if not (deployed[member].is_unsettled and any(each.may_differ for each in deployed.values())):
         return None  # A command is not deterministic, so the members would soon differ again.
     values = {each: tuple(stated[each].get(key) for key in differing) for each in stated}

@@ -62,9 +62,7 @@ def response_to(data_dir: Path, request: str, timeout: float) -> str:
         while not (done.exists() and (response := read_bytes(done)[:_RESPONSE_BYTES_MAX]).endswith(b"\n")):
             waited = time.monotonic() - began
             if waited > _VALID_SECONDS and path.exists():
-                raise OarlockError(
-                    f"{data_dir}: no Replica accepted the request: is the member a server, or Oarlock 0.1?"
-                )
+                raise OarlockError(f"{data_dir}: no Replica accepted the request: is the member a server?")
             if waited > _VALID_SECONDS and not is_running(data_dir) and not done.exists():
                 raise OarlockError(f"{data_dir}: the member exited before completing the request")
             if waited > timeout:

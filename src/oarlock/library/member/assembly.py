@@ -82,7 +82,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     own: MemberAttributes
     policy: SnapshotPolicy | None
     limits: RuntimeLimits
-    skip_bootstrap_check: bool = msgspec.field(name="skip_founding_check")  # compat-peer: 0.9, in a `Hello`
+    skip_bootstrap_check: bool = msgspec.field(name="skip_founding_check")  # compat-peer: 0.10, in a `Hello`
     auto_replace: bool = True
     auto_upgrade: bool = True
     build: str = ""

@@ -13,11 +13,9 @@ from collections.abc import Callable
 from contextvars import copy_context
 from functools import cache, partial
 from types import CodeType, TracebackType
-from typing import cast
 
 from oarlock.errors import CommandFailed
 from oarlock.host.escaping import one_line
-from oarlock.machine import Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.recent_commands import CommandRecord
 from oarlock.machine.snapshots.contents import Program, is_known_library
@@ -57,8 +55,7 @@ class FailureLog:
             return
         if (recent := self._machine.recent) is not None:
             why = f"the command {name} failed with {type(error).__name__}, and may have changed the state"
-            call = cast(Command, self._machine.running).data
-            recent.add(CommandRecord.of_failure(self._machine.extensions.epoch.number + index, call, why))
+            recent.add(CommandRecord.of_failure(self._machine.extensions.epoch.number + index, why))
         if index > self._replayed():
             self._log_or_count(name, index, error, line)
 

@@ -24,9 +24,8 @@ from msgspec.structs import replace
 from oarlock import errors
 from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed, ResultTooLarge, with_code
 from oarlock.library.remote.exception_data import DataEncoder, decode_data, is_record_or_enum
-from oarlock.library.remote.wire_names import MODULES, MODULES_OF_0_3, pinned_class, pinned_module
+from oarlock.library.remote.wire_names import pinned_class, pinned_module
 from oarlock.library.type_reference import module_of
-from oarlock.machine.error_texts import add_missing_code
 
 _TEXT_MAX = 10_000
 """The maximum length of a transmitted text, in characters. Longer texts are truncated."""
@@ -81,9 +80,9 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
     index: int = 0
     """The member's applied index. A command that fails may have changed the state."""
     subclass: str = ""
-    """The exact class, if 0.2 lacks it and must not fall back on `CommandFailed`."""
+    """The exact class, if `name` is that of its base class. The log has such failures of SQLite commands."""
     data: dict[str | int, bytes] = {}
-    """By position or name: the exact arguments and attributes that have become text. 0.3 ignores them."""
+    """By position or name: the exact arguments and attributes that have become text."""
 
     @classmethod
     def of(cls, error: BaseException, *, is_brief: bool = False) -> Failure:
@@ -116,15 +115,6 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
             data=data,
         )
 
-    def for_0_3(self) -> Failure:  # compat-client: 0.3
-        """Return this failure with the names that clients of 0.3 and earlier know."""
-        is_pinned = MODULES.get(self.name) == self.module
-        return replace(
-            self,
-            module=MODULES_OF_0_3[self.name] if is_pinned else self.module,
-            cause=None if self.cause is None else self.cause.for_0_3(),
-        )
-
     def exception(self, find: FindClass = any_imported) -> Exception:
         """Rebuild the exception, or return a `CommandFailed` if `find` does not accept its class."""
         name = self.subclass or self.name
@@ -136,8 +126,6 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
                 error = self._with_data(find)._build(kind)
         if error is None:
             return CommandFailed(f"{self.name}: {', '.join(map(str, self.arguments))}")
-        if "code" not in self.attributes:
-            add_missing_code(error)
         if self.cause is not None:
             error.__cause__ = self.cause.exception(find)
         return error

@@ -52,13 +52,6 @@ _NAMES_BY_MODULE = {
 }
 MODULES = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names.split()}
 """The module on the wire, by the name of the class."""
-MODULES_OF_0_3 = MODULES | {  # compat-client: 0.3
-    "NotEnabled": "oarlock.machine.extensions",
-    "Refused": "oarlock.machine.sessions",
-    "ReplayDiffers": "oarlock.library.consistency.replay_check",
-    "UnreadableResult": "oarlock.machine.calls",
-}
-"""The same for members and clients of 0.3 and earlier."""
 
 
 def pinned_module(kind: type) -> str | None:
@@ -69,8 +62,8 @@ def pinned_module(kind: type) -> str | None:
 
 
 def pinned_class(module: str, name: str) -> type[OarlockError] | None:
-    """Return the class that has this name on the wire in any release, if this process has imported it."""
-    if module not in (MODULES.get(name), MODULES_OF_0_3.get(name)):
+    """Return the class that has this name on the wire, if this process has imported it."""
+    if module != MODULES.get(name):
         return None
     if hasattr(errors, name):  # Under overload, searching would be a tenth of a client's work.
         return cast("type[OarlockError]", getattr(errors, name))

@@ -143,14 +143,12 @@ class Connection(asyncio.Protocol):
         host: The client's IP address, or "".
         optional: See `Connect.optional`.
         has_same_code: Whether the client is a worker with this member's code, whose checks are trusted.
-        is_before_0_4: Whether the client runs a release that has other names for some exceptions.
     """
 
     def __init__(self, acceptor: Acceptor) -> None:
         self.admin: Access | None = None
         self.host = ""
         self.optional = self.has_same_code = False
-        self.is_before_0_4 = False  # compat-client: 0.3
         self.transport: asyncio.Transport
         self._acceptor, self._reads = acceptor, acceptor.frontend.reads
         self._loop = asyncio.get_running_loop()
@@ -224,7 +222,7 @@ class Connection(asyncio.Protocol):
 
     def reject(self, error: OarlockError) -> None:
         """Send the client the reason for its rejection, and close the connection."""
-        self.notify(self._failure_frame(0, Failure.of(error)))
+        self.notify(frame(0, Failure.of(error)))
         self._end()
         self.transport.close()
         self._loop.call_later(_FAREWELL_SECONDS, self.transport.abort)
@@ -236,7 +234,7 @@ class Connection(asyncio.Protocol):
             for pending in self._pending.values():
                 is_answered = pending.task is not None and pending.task.done()
                 if pending.is_command and not is_answered:
-                    self._output += self._failure_frame(pending.number, failure)
+                    self._output += frame(pending.number, failure)
             self._flush()
         self._end()
         self.transport.close()
@@ -375,10 +373,7 @@ class Connection(asyncio.Protocol):
     def _send_failure_now(self, pending: Pending, failure: Failure, error: BaseException) -> None:
         if self._acceptor.should_report(error):
             failure = replace(failure, index=self._reads.index)
-            self._send(pending, self._failure_frame(pending.number, failure))
-
-    def _failure_frame(self, number: int, failure: Failure) -> bytes:
-        return frame(number, failure.for_0_3() if self.is_before_0_4 else failure)
+            self._send(pending, frame(pending.number, failure))
 
     def _send(self, pending: Pending, response: bytes) -> None:
         """Write a response, after the others of this iteration if there may be some.

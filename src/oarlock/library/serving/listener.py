@@ -199,7 +199,6 @@ class RemoteService(Service):
             hello = _decode_connect(greeting)
         except DECODE_ERRORS:
             raise UsageError("this port is for clients from oarlock.connect, not for members") from None
-        connection.is_before_0_4 = hello.optional is msgspec.UNSET
         if hello.oldest_version > VERSION or hello.version < OLDEST_VERSION:
             raise UsageError(
                 f"it speaks versions {OLDEST_VERSION} to {VERSION} of the protocol, and the client "
@@ -213,14 +212,14 @@ class RemoteService(Service):
         except UsageError as error:
             self._complain(connection, error)
             raise Busy("it cannot read its token file") from None
-        connection.optional = hello.optional is True
+        connection.optional = hello.optional
         self._check_room(connection)
         self._greeting.pop(connection).cancel()
         self.connections[connection] = None
         self._per_host[_host_of(connection)] += 1
         if connection.optional:
             self._optional[connection] = None
-        if isinstance(self._settings.token_file, Credentials):  # 0.2 promised that plain files revoke nothing
+        if isinstance(self._settings.token_file, Credentials):  # A plain token file revokes nothing.
             self._tokens[connection] = secret_of(hello.token), is_admin
         connection.admin = self._admin if is_admin else None
         connection.notify(self._heartbeat())

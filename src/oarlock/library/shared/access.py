@@ -238,10 +238,7 @@ class SharedLink(PooledLink):
             self._reason = notice.reason
         elif isinstance(notice, StatusUpdate) and notice.level < OLDEST_PEER_LEVEL:
             channel.abort(
-                UsageError(
-                    "a release before Oarlock 0.4 runs the shared member: upgrade to 0.4 first, or stop all "
-                    "its workers"
-                )
+                UsageError("the shared member's release of Oarlock is too old: stop all its workers first")
             )
         elif isinstance(notice, StatusUpdate):
             if self._accepted is not channel:
@@ -267,9 +264,7 @@ class SharedLink(PooledLink):
 
     def _allows_optional(self, update: StatusUpdate | None) -> bool:
         """Whether a member can get further connections. Only the link follows it into another epoch."""
-        if update is None or not update.number:  # compat-peer: 0.7, which takes each connection for a worker
-            return False
-        return update.epoch is not None and update.epoch == self.seen.epoch
+        return update is not None and update.epoch is not None and update.epoch == self.seen.epoch
 
     def open_lane(self, model: Channel) -> tuple[Stream, Conversation]:
         if not self._allows_optional(self.update):

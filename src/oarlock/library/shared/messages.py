@@ -64,8 +64,8 @@ class Hello(msgspec.Struct, frozen=True):
     """Whether the worker's successor may start before the worker has exited, as in a reload of gunicorn."""
     optional: bool = False
     """Whether this is a worker's further connection. It keeps no member running, and gets no heartbeats."""
-    knows_starting: bool = False  # compat-peer: 0.8, which cannot decode `Starting`
-    process: Process | None = None  # compat-peer: 0.9, whose workers name none
+    knows_starting: bool = True  # compat-peer: 0.10, whose member sends no `Starting` without it
+    process: Process | None = None
 
     @classmethod
     def of(cls, machine: TypeReference, assembly: Assembly, code: int = 0) -> Hello:
@@ -81,7 +81,7 @@ class Hello(msgspec.Struct, frozen=True):
             backups=_without_credentials(assembly.backups),
         )
         files = imported_files() if assembly.build else {}
-        return cls(machine, settings, code, files, is_under_gunicorn(), knows_starting=True)
+        return cls(machine, settings, code, files, is_under_gunicorn())
 
     def build_with(self, files: dict[bytes, int]) -> tuple[str, int]:
         """Return this worker's build, and a checksum of the files that a member has in another version."""
@@ -137,16 +137,16 @@ class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     removed: str = ""
     """How the member learned that it was removed from the cluster; "" if it was not."""
     version: int = 0
-    """The protocol version. Oarlock 0.1 speaks version 0, which has no `Wait` request."""
+    """The protocol version."""
     epoch: int | None = None
     """None until the member has one."""
     schema: int = 0
-    """See `Heartbeat.interface`. Oarlock 0.4 sends `Heartbeat.schema`."""
+    """See `Heartbeat.interface`."""
     level: int = 0
     """See `Heartbeat.level`."""
     number: int = 0
-    """Counts the reports of one process. It is 0 before Oarlock 0.8, which knows no `Hello.optional`."""
-    listeners: Listeners | None = None  # compat-peer: 0.8, which reports none
+    """Counts the reports of one process. A worker of 0.10 opens no further connection while it is 0."""
+    listeners: Listeners | None = None
 
 
 _Response = Result | Failure | StatusUpdate | Starting
@@ -170,9 +170,7 @@ def _different_field(one: msgspec.Struct, other: msgspec.Struct) -> str:
         ours, theirs = getattr(one, name), getattr(other, name)
         if ours == theirs or name == "build":  # The workers of two builds overlap during a reload.
             continue
-        if name == "fork" and {ours, theirs} == {None, True}:  # compat-peer: 0.5, whose default is True
-            continue
-        if name == "guesses_address":  # compat-peer: 0.6, which lacks it
+        if name == "guesses_address":  # It is no argument, and the addresses themselves are compared.
             continue
         if isinstance(ours, msgspec.Struct) and type(ours) is type(theirs) and name != "backups":
             return _different_field(ours, theirs)

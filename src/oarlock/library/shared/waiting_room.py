@@ -167,8 +167,7 @@ class _Worker(asyncio.Protocol):
 
     def tell(self, warning: str) -> None:
         reason = self.mismatch or warning
-        listens = self.greeting is not None and self.greeting.knows_starting
-        if listens and reason != self._told and not self.transport.is_closing():
+        if self.greeting is not None and reason != self._told and not self.transport.is_closing():
             self._told = reason
             self.transport.write(frame(0, Starting(reason)))
 

@@ -44,7 +44,7 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
     accepted_by: int = 0
     """The member that an operator has told to execute the earlier commands again with this build, or 0."""
     sources: int = 0
-    """The `Build.sources` in force. Oarlock 0.7 ignores this field and the next, and drops them."""
+    """The `Build.sources` in force. The tenures that Oarlock 0.7 has logged lack this field and the next."""
     commands: tuple[int, ...] = ()
     """A checksum of each command of those source files. Another version of Python yields other checksums."""
 

@@ -47,10 +47,7 @@ def as_heartbeat(notice: object, find_class: FindClass) -> Heartbeat | Exception
     if not isinstance(notice, Heartbeat) or not OLDEST_VERSION <= notice.version <= VERSION:
         return WireError("it does not speak the client protocol of this version")
     if notice.level < OLDEST_PEER_LEVEL:
-        return UsageError(
-            "it runs a release before Oarlock 0.4: upgrade the members to 0.4 first, or use a client of "
-            "their release"
-        )
+        return UsageError("its release of Oarlock is too old for this client: upgrade the members first")
     return notice
 
 

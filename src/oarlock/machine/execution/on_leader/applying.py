@@ -141,7 +141,7 @@ class OnLeader:
             record = adapter.record_of(command.index, bytes(entry.call), result)
             if self._executor.signatures.of(call) != entry.signature:
                 why = f"this member's class lacks {name}, or declares it differently than the leader's"
-                record = record.of_failure(record.index, record.call, why)
+                record = record.of_failure(record.index, why)
             adapter.recent.add(record)
         if command.request is None or type(command.request) is Call:
             return result
