@@ -72,14 +72,16 @@ test-pythons: $(READY) ## Run the first tier on every other supported Python. PY
 	$(BIN)/python scripts/check_pythons.py --jobs $(JOBS) $(PYTHONS)
 
 # Later versions of Python, cryptography and bcrypt, and all of fastcrc and pydantic, use parts of Windows that Wine 8 lacks.
+# The stand-in for fastcrc uses google-crc32c.
 # Python has a directory of its own, because it would read a pyvenv.cfg in the parent directory.
-$(WINDOWS)/.ready: $(READY)
+$(WINDOWS)/.ready: $(READY) tests/systems/fastcrc_stand_in/fastcrc.py
 	rm -rf $(WINDOWS)
 	micromamba create --yes --quiet --prefix $(WINDOWS)/python --platform win-64 --channel conda-forge python=3.11
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --target $(WINDOWS)/python/Lib/site-packages \
 	  --platform win_amd64 --python-version 3.11 --only-binary=:all: cryptography==42.0.8 bcrypt==4.1.3 colorama tzdata \
 	  $$(sed -n '/^# Run-time/,/^# Tests/p' requirements/dev.txt | grep -vE '#|uvloop|crypt|fastcrc') \
-	  $$(grep -E '^(alembic|attrs|django(-tasks|-stubs-ext)?|gevent|hypothesis|pytest(-asyncio|-timeout)?|pyyaml|sqlalchemy)==' requirements/dev.txt)
+	  $$(grep -E '^(alembic|attrs|django(-tasks|-stubs-ext)?|gevent|google-crc32c|hypothesis|pytest(-asyncio|-timeout)?|pyyaml|sqlalchemy)==' requirements/dev.txt)
+	cp tests/systems/fastcrc_stand_in/fastcrc.py $(WINDOWS)/python/Lib/site-packages
 	@touch $@
 
 windows: $(WINDOWS)/.ready ## Install the Windows build of Python, for scripts/wine-python. Needs micromamba.

@@ -28,7 +28,7 @@ from oarlock.server.processes import PortReservation
 
 ROOT = Path(__file__).resolve().parent.parent
 DEVELOPMENT_PACKAGES = Path(sysconfig.get_path("purelib"))
-LIGHT = ("msgspec", "google-crc32c")
+LIGHT = ("msgspec", "fastcrc")
 """The only dependencies of `Replica`, the batteries and `storm`, as listed in docs/guide/install.md."""
 EXTRAS = ("backups", "celery", "discovery", "django", "flask", "sqlalchemy")
 IS_OLDEST_PYTHON = sys.version_info[:2] == (3, 11)
@@ -98,14 +98,11 @@ def try_library(python: Path, directory: Path) -> None:
 SERVER_TRIAL = """
 import asyncio, os, sys
 from pathlib import Path
-from oarlock import crc32c
 from oarlock.client import Client
 from oarlock.server.kv.file.lmdb_env import INITIAL_MAP_BYTES
 from oarlock.server.processes import OARLOCK, ProcessCluster
 from oarlock.server.restore import restore
 from oarlock.server.settings import load_settings
-
-assert crc32c.IMPLEMENTATION != "python"
 
 async def check(client, values, lease, first):
     assert [pair.value for pair in (await client.get("0", prefix=True)).kvs] == values

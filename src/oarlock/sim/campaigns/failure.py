@@ -17,7 +17,6 @@ from pathlib import Path
 
 import msgspec
 
-from oarlock import crc32c
 from oarlock.errors import UsageError
 from oarlock.host.text_files import decode_text
 from oarlock.sim.campaigns.worker import Outcome
@@ -69,7 +68,6 @@ def versions() -> dict[str, str]:
         "oarlock": metadata.version("oarlock"),
         "python": platform.python_version(),
         "lmdb": ".".join(map(str, lmdb.version())),
-        "crc32c": crc32c.IMPLEMENTATION,
         "msgspec": msgspec.__version__,
     }
 
