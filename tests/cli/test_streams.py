@@ -76,38 +76,27 @@ def test_a_closed_pipe_is_distinguished_from_a_full_disk(standard_output: Callab
     click.echo("standard error is full too", err=True)
 
 
-@pytest.mark.parametrize(
-    ("encoding", "written"),
-    [
-        ("utf-8", "✓ é 😀".encode()),
-        ("ascii", "✓ é 😀".encode()),
-        ("latin-1", b"\\u2713 \xe9 \\U0001f600"),
-        ("cp1251", rb"\u2713 \u00e9 \U0001f600"),
-    ],
-)
-def test_characters_that_the_encoding_lacks_are_escaped(
-    standard_output: Callable[..., None], encoding: str, written: bytes
-) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "ascii", "cp1251"])
+def test_the_output_is_utf_8_in_every_locale(standard_output: Callable[..., None], encoding: str) -> None:
     reading, writing = os.pipe()
     standard_output(writing, encoding)
     print("✓ é 😀", os.fsdecode(b"\xff"))
-    assert os.read(reading, 100) == written + b" \xff\n"
+    assert os.read(reading, 100) == "✓ é 😀".encode() + b" \xff\n"
     os.close(reading)
 
 
 @pytest.mark.parametrize("render", [json_line, json_text])
-@pytest.mark.parametrize("encoding", ["utf-8", "cp1252", "cp932"])
-def test_json_keeps_its_meaning_in_every_encoding(
-    standard_output: Callable[..., None], encoding: str, render: Callable[[object], str]
+def test_json_is_printable_and_keeps_its_meaning(
+    standard_output: Callable[..., None], render: Callable[[object], str]
 ) -> None:
-    value = {"Jürgen": "Łukasz 日本 😀 \x7f\u202e"}
+    value = {"Jürgen": "Łukasz 日本 😀 \x7f\u202e\ud800"}
     reading, writing = os.pipe()
-    standard_output(writing, encoding)
+    standard_output(writing)
     click.echo(render(value))
     written = os.read(reading, 1000).decode()
     os.close(reading)
     assert json.loads(written) == value
-    assert ("Jürgen" in written) == (encoding == "utf-8")
+    assert "Jürgen" in written
     assert written.strip().isprintable()
 
 

@@ -7,7 +7,6 @@ characters are escaped on a terminal. Files and pipes receive the bytes unchange
 
 from __future__ import annotations
 
-import codecs
 import io
 import os
 import select
@@ -20,9 +19,6 @@ from oarlock.host.escaping import for_terminal
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
-
-_UNPRINTABLE = "oarlock.unprintable"
-"""The name under which `_replaced` is registered with `codecs`."""
 
 
 class OutputError(Exception):
@@ -46,16 +42,17 @@ class _CompleteWriter(io.FileIO):
     # With PYTHONUNBUFFERED, Python's own streams drop the rest of a partial write. A pipe that another
     # process has made non-blocking returns EAGAIN while it is full.
 
+    error_handler = "surrogateescape"  # Keys and file names may be any bytes.
+
     def __init__(self, fd: int) -> None:
         super().__init__(fd, "wb", closefd=False)
         self.escapes = self.isatty()
-        self.text_encoding = "utf-8"
 
     def write(self, data: ReadableBuffer, /) -> int:
         rest = memoryview(data).cast("B")
         size = len(rest)
         if self.escapes:
-            rest = memoryview(for_terminal(bytes(rest), self.text_encoding))
+            rest = memoryview(for_terminal(bytes(rest)))
         while rest:
             try:
                 written = super().write(rest)
@@ -74,6 +71,8 @@ class _CompleteWriter(io.FileIO):
 class _StderrWriter(_CompleteWriter):
     """Standard error: write failures are ignored, because there is nowhere to report them."""
 
+    error_handler = "backslashreplace"  # No character may keep a message from being shown.
+
     def _failed(self, error: OSError, size: int) -> int:
         return size
 
@@ -81,15 +80,13 @@ class _StderrWriter(_CompleteWriter):
 def replace_streams() -> None:
     """Replace `sys.stdout` and `sys.stderr` with unbuffered streams that write everything.
 
-    Writing raises `OutputError` if standard output fails. Characters that cannot be encoded are escaped.
-    If a stream's encoding is ASCII, which usually means that no locale is set, UTF-8 is used instead.
+    They write UTF-8, whatever the locale. Writing raises `OutputError` if standard output fails.
     """
-    codecs.register_error(_UNPRINTABLE, _replaced)
     for name, kind in (("stdout", _CompleteWriter), ("stderr", _StderrWriter)):
         stream = getattr(sys, name)
         if os.name == "nt" and stream.isatty():
             continue  # a Windows console takes characters, not bytes: Python's own stream handles that
-        setattr(sys, name, _text(kind(stream.fileno()), stream.encoding))
+        setattr(sys, name, _text(kind(stream.fileno())))
 
 
 def for_drawing(stream: TextIO) -> TextIO:
@@ -99,7 +96,7 @@ def for_drawing(stream: TextIO) -> TextIO:
         return stream
     raw = type(whole)(whole.fileno())
     raw.escapes = False
-    return _text(raw, stream.encoding)
+    return _text(raw)
 
 
 @contextmanager
@@ -115,21 +112,6 @@ def status_line() -> Iterator[Callable[[str], None]]:
         yield status.update
 
 
-def _text(file: _CompleteWriter, encoding: str) -> io.TextIOWrapper:
-    file.text_encoding = encoding = "utf-8" if codecs.lookup(encoding).name == "ascii" else encoding
+def _text(file: _CompleteWriter) -> io.TextIOWrapper:
     # Unbuffered: a failure to flush when the interpreter exits could not be handled.
-    return io.TextIOWrapper(file, encoding, _UNPRINTABLE, write_through=True)
-
-
-def _replaced(error: UnicodeError) -> tuple[bytes, int]:
-    """Handle an encoding error: write surrogate-escaped bytes unchanged, and escape other characters."""
-    if not isinstance(error, UnicodeEncodeError):
-        raise error
-    return b"".join(_escaped(ord(each)) for each in error.object[error.start : error.end]), error.end
-
-
-def _escaped(code: int) -> bytes:
-    if 0xDC80 <= code <= 0xDCFF:
-        return bytes([code - 0xDC00])
-    # Python's strings and etcdctl's quoted strings agree on these two escapes, but not on \x.
-    return (rf"\u{code:04x}" if code <= 0xFFFF else rf"\U{code:08x}").encode()
+    return io.TextIOWrapper(file, "utf-8", file.error_handler, write_through=True)

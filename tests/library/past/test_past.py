@@ -190,7 +190,7 @@ def test_a_listed_command_keeps_the_characters_that_a_code_page_lacks(member: Ma
         replica.submit(Store.wipe, "Łódź")
     command = [sys.executable, "-m", "oarlock", "inspect", data, "--command=wipe"]
     listed = subprocess.check_output(command, env=os.environ | {"PYTHONIOENCODING": "cp1252"})
-    assert rb"wipe('\u0141\xf3d\u017a')" in listed
+    assert "wipe('Łódź')".encode() in listed
 
 
 def test_named_structures_need_no_class(member: Make, cli: Cli, data: Path, tmp_path: Path) -> None:

@@ -24,7 +24,6 @@ from oarlock.caching import cached_property
 from oarlock.cli.output import table
 from oarlock.cli.replica.backups import Write
 from oarlock.errors import DECODE_ERRORS, CommandFailed, IncompatibleCode, StorageError, UsageError
-from oarlock.host.escaping import printable_repr
 from oarlock.library.named.client.json_values import to_json
 from oarlock.library.named.state.steps import LoggedStep
 from oarlock.library.named.state.structures import Structures
@@ -277,12 +276,12 @@ class MemberPast:
     def _show(self, value: Any) -> str:
         """Describe an argument or a result. Named structures have their values and steps encoded."""
         if not self._has_structures or not isinstance(value, bytes | list | tuple | dict):
-            return printable_repr(value)
+            return repr(value)
         if isinstance(value, bytes):
             shown = to_json(value)
             return repr(value) if isinstance(shown, dict) and "$unreadable" in shown else json.dumps(shown)
         if isinstance(value, dict):
-            pairs = (f"{printable_repr(key)}: {self._show(each)}" for key, each in value.items())
+            pairs = (f"{key!r}: {self._show(each)}" for key, each in value.items())
             return f"{{{', '.join(pairs)}}}"
         if steps := _steps_in(value):
             return f"[{', '.join(format_call(each, self._show) for each in steps)}]"
@@ -341,8 +340,8 @@ class MemberPast:
         with suppress(UsageError):  # The class may lack the command, or have another type for its result.
             results = self._commands.find(call.name).spec.results
             if results.encode_for(call.shape, result := results.decode(frame.result)) == frame.result:
-                return f"  -> {printable_repr(result)}"
-        return f"  -> {printable_repr(plain_result(frame.result))}"
+                return f"  -> {result!r}"
+        return f"  -> {plain_result(frame.result)!r}"
 
     def _outcomes(self, indexes: list[int]) -> dict[int, str]:
         """Describe the outcomes of some commands, as far as the class reproduces them."""
