@@ -1,4 +1,4 @@
-"""Creates temporary directories, also in a container whose root file system is read-only."""
+"""Creates temporary directories."""
 
 from __future__ import annotations
 
@@ -22,13 +22,11 @@ def scratch_directory(parent: Path, prefix: str) -> Iterator[Path]:
             remove_tree(directory)
 
 
-def temporary_directory(purpose: str, *fallbacks: Path) -> TemporaryDirectory[str]:
-    """Create a private directory in the usual place, or else in one of `fallbacks`, or else in memory.
-
-    Raises:
-        UsageError: None of these places is writable.
-    """
-    for place in (None, *fallbacks, Path("/dev/shm")):
-        with suppress(OSError):
-            return TemporaryDirectory(prefix=f"oarlock-{purpose}-", dir=place, ignore_cleanup_errors=True)
-    raise UsageError(f"no temporary directory for the {purpose}: set TMPDIR to a writable directory")
+def temporary_directory(purpose: str) -> TemporaryDirectory[str]:
+    """Create a private directory in the usual place. Raises `UsageError` if that is not writable."""
+    try:
+        return TemporaryDirectory(prefix=f"oarlock-{purpose}-", ignore_cleanup_errors=True)
+    except OSError as error:
+        raise UsageError(
+            f"no temporary directory for the {purpose} ({error.strerror}): set TMPDIR to a writable directory"
+        ) from None

@@ -82,21 +82,14 @@ def test_a_damaged_snapshot_is_refused(oarlock: Oarlock, member: ProcessCluster,
 
 
 @pytest.mark.parametrize("command", [("snapshot", "status"), ("hashkv",)])
-def test_a_snapshot_can_be_checked_on_a_read_only_root(
+def test_checking_a_snapshot_on_a_read_only_root_asks_for_tmpdir(
     oarlock: Oarlock, member: ProcessCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command
 ) -> None:
-    file, mkdir = str(tmp_path / "backup.db"), os.mkdir
+    file = str(tmp_path / "backup.db")
     oarlock("snapshot", "save", file, f"--endpoints={member.endpoints[0]}")
-    usual = oarlock(*command, file)
 
-    def only_in_volumes(path, *arguments) -> None:
-        if not any(map(Path(path).is_relative_to, volumes)):
-            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
-        mkdir(path, *arguments)
+    def read_only(*arguments) -> None:
+        raise OSError(errno.EROFS, os.strerror(errno.EROFS))
 
-    monkeypatch.setattr(os, "mkdir", only_in_volumes)
-    volumes = [tmp_path]
-    assert oarlock(*command, file) == usual
-    assert os.listdir(tmp_path) == ["backup.db"]
-    volumes.clear()
+    monkeypatch.setattr(os, "mkdir", read_only)
     assert "set TMPDIR to a writable directory" in oarlock(*command, file)[2]

@@ -121,7 +121,7 @@ def temporary_store(file: Path) -> Iterator[Store]:
     from oarlock.server.kv.file.from_backup import create_store
 
     with (
-        temporary_directory("snapshot", file.parent) as name,
+        temporary_directory("snapshot") as name,
         closing(create_store(file, Path(name))) as store,
     ):
         yield store
