@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from oarlock.errors import UsageError
 from oarlock.server.settings import Settings, load_settings
 
 
@@ -19,8 +20,15 @@ def test_an_empty_variable_counts_as_not_set() -> None:
     assert load(OARLOCK_NAME="", ETCD_NAME="a").name == "a"
 
 
-@pytest.mark.parametrize("value", ["dd\r", " dd ", '"dd"', "'dd'", '"dd"\r'])
-def test_quotation_marks_and_space_from_an_env_file_are_removed(value: str) -> None:
+@pytest.mark.parametrize("name", ["ETCD_DATA_DIR", "OARLOCK_NAME"])
+@pytest.mark.parametrize("value", ['"dd"', "'dd'"])
+def test_quotes_do_not_move_the_data_directory(name: str, value: str) -> None:
+    with pytest.raises(UsageError, match=f"{name} .*includes quotes"):
+        load(**{name: value})
+
+
+@pytest.mark.parametrize("value", ["dd\r", " dd "])
+def test_white_space_from_an_env_file_is_removed(value: str) -> None:
     assert str(load(ETCD_DATA_DIR=value).data_dir) == "dd"
     assert load(ETCD_ELECTION_TIMEOUT=value.replace("dd", "700")).election_timeout == 0.7
 

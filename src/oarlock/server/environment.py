@@ -1,8 +1,7 @@
 """Reads settings from environment variables.
 
 The flag ``--data-dir``, for example, is set by ``OARLOCK_DATA_DIR``, or else by ``ETCD_DATA_DIR``. An empty
-variable counts as unset, as in etcd. Surrounding quotes and a trailing carriage return, as left by some
-env-files, are stripped.
+variable counts as unset, as in etcd. White space around a value is ignored.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ import re
 from collections.abc import Mapping
 from difflib import get_close_matches
 
+from oarlock.errors import UsageError
 from oarlock.server import flag_table
 
 _OTHERS = re.compile(
@@ -26,12 +26,17 @@ These variables are meant for clients, unit files or images, or are injected by 
 
 
 def read_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    """The values of all flags that are set by environment variables."""
+    """The values of all flags that are set by environment variables. Raises `UsageError`."""
     values = {}
     for flag in sorted(flag_table.KNOWN):
-        given = (_unquoted(environment.get(name, "")) for name in flag_table.environment_names(flag))
+        given = (environment.get(name, "").strip() for name in flag_table.environment_names(flag))
         if value := next(filter(None, given), ""):
             values[flag] = value
+    for flag in ("data-dir", "name"):
+        # Docker keeps the quotes of an env-file, so the member would start in a new, empty directory.
+        if values.get(flag, "").startswith(('"', "'")):
+            variables = " or ".join(flag_table.environment_names(flag))
+            raise UsageError(f"the value of {variables} includes quotes: remove them from {values[flag]}")
     return values
 
 
@@ -42,7 +47,7 @@ def unknown_variables(environment: Mapping[str, str]) -> list[str]:
     for name in sorted(set(environment) - known):
         prefix, _, rest = name.partition("_")
         ours = prefix in {"OARLOCK", "ETCD"} and rest and not _OTHERS.fullmatch(name)
-        if not ours or not _unquoted(environment[name]):
+        if not ours or not environment[name].strip():
             continue
         flag = rest.lower().replace("_", "-")
         near = "".join(
@@ -51,10 +56,3 @@ def unknown_variables(environment: Mapping[str, str]) -> list[str]:
         )
         warnings.append(f"the environment variable {name} is unknown and has no effect{near}")
     return warnings
-
-
-def _unquoted(value: str) -> str:
-    value = value.strip()
-    if len(value) > 1 and value[0] == value[-1] and value[0] in "\"'":
-        value = value[1:-1].strip()
-    return value
