@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import subprocess
 import sys
 from pathlib import Path
@@ -31,17 +30,6 @@ def test_the_version_has_an_option(oarlock: Oarlock) -> None:
 def test_the_warning_about_an_ignored_flag_says_what_the_member_does(flag: str, end: str) -> None:
     [warning] = load_settings([f"--{flag}"], {}).warnings
     assert warning.endswith(end)
-
-
-def test_a_transaction_may_have_cr_line_ends_and_is_told_about_odd_spaces(
-    oarlock: Oarlock, member: ProcessCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def txn(text: str) -> tuple[int, str, str]:
-        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
-        return oarlock("txn", f"--endpoints={member.endpoints[0]}")
-
-    assert txn("\rput k v\rget k\r\r\r") == (0, "SUCCESS\n\nOK\n\nk\nv\n", "")
-    assert "it contains a no-break space" in txn("\nput k a\xa0b\n\n\n")[2]
 
 
 def test_a_damaged_record_is_shown_as_such(oarlock: Oarlock, member: ProcessCluster, tmp_path: Path) -> None:

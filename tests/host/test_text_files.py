@@ -1,11 +1,12 @@
 from __future__ import annotations
 
 import codecs
+import os
 
 import pytest
 
 from oarlock.errors import UsageError
-from oarlock.host.text_files import decode_text, read_text
+from oarlock.host.text_files import FILE_BYTES_MAX, decode_text, read_text
 
 TEXT = 'name = "käse"\nother = 1\n'
 
@@ -29,18 +30,25 @@ def test_a_text_is_the_same_however_it_was_saved(tmp_path, data):
 
 
 @pytest.mark.parametrize(
-    ("data", "why"),
-    [
-        (TEXT.encode("latin-1"), "input: line 1 is not UTF-8: save"),
-        (("a = 1\n" + TEXT).encode("cp1252"), "line 2 is not UTF-8"),
-        (TEXT.encode("utf-16-le"), "UTF-16 without a byte-order mark|is not UTF-8"),
-        ("plain".encode("utf-16-be"), "UTF-16 without a byte-order mark"),
-        (codecs.BOM_UTF16_LE + b"odd", "it is not UTF-16-LE"),
-    ],
+    "data", [TEXT.encode("latin-1"), codecs.BOM_UTF16_LE + b"odd", bytes(64), b"text" + bytes(64)]
 )
-def test_data_that_is_not_text_is_refused_with_the_cause(data, why):
-    with pytest.raises(UsageError, match=why):
+def test_data_that_is_not_text_is_refused(data):
+    with pytest.raises(UsageError, match="input: not UTF-8 text: save it as UTF-8"):
         decode_text(data, "input")
+
+
+def test_a_file_may_be_as_large_as_the_limit_and_no_larger(tmp_path):
+    (tmp_path / "a").write_bytes(b"#" * FILE_BYTES_MAX)
+    assert len(read_text(tmp_path / "a")) == FILE_BYTES_MAX
+    os.truncate(tmp_path / "a", FILE_BYTES_MAX + 1)
+    with pytest.raises(UsageError, match="a: larger than 16 MiB"):
+        read_text(tmp_path / "a")
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows has no endless file")
+def test_an_endless_file_is_refused():
+    with pytest.raises(UsageError, match="/dev/zero: larger than 16 MiB"):
+        read_text("/dev/zero")
 
 
 def test_the_error_for_an_unreadable_file_names_it(tmp_path):

@@ -204,7 +204,7 @@ def test_the_file_is_read_in_any_marked_encoding(tmp_path: Path, encoding: str) 
     settings = load("--config-file", str(file))
     assert (settings.name, settings.election_timeout) == ("jörg", 0.7)
     file.write_bytes('name = "jörg"'.encode("latin-1"))
-    with pytest.raises(UsageError, match=r"--config-file .*o.toml: line 1 is not UTF-8: save"):
+    with pytest.raises(UsageError, match=r"--config-file .*o.toml: not UTF-8 text: save"):
         load("--config-file", str(file))
 
 

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import codecs
+import os
 import re
 import ssl
+import textwrap
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 from oarlock.errors import UsageError
+from oarlock.host.text_files import FILE_BYTES_MAX
 from oarlock.tls import Certificates, client_context, server_context
 from oarlock.tls.authority import Authority
 from tests.tls.test_contexts import shake_hands
@@ -19,10 +22,7 @@ WAYS = {
     "mark": lambda data: codecs.BOM_UTF8 + data,
     "windows": lambda data: data.replace(b"\n", b"\r\n"),
     "windows with a mark": lambda data: codecs.BOM_UTF8 + data.replace(b"\n", b"\r\n"),
-    "old macs": lambda data: data.replace(b"\n", b"\r"),
-    "utf-16": lambda data: codecs.BOM_UTF16_LE + data.decode().encode("utf-16-le"),
-    "indented": lambda data: b"    " + data.replace(b"\n", b"\n    "),
-    "first indented": lambda data: b"  " + data.replace(b"\n", b"\n  ", 3),
+    "trailing spaces": lambda data: data.replace(b"\n", b"  \n"),
     "comments": lambda data: "# Türkisch\n\n".encode("latin-1") + data + b"the end",
     "no last line end": lambda data: data.rstrip(b"\n"),
 }
@@ -34,13 +34,8 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("has_memfd", [True, False])
-def test_connections_work_however_the_files_were_saved(
-    authority: Authority, tmp_path, monkeypatch, way, has_memfd
-) -> None:
+def test_connections_work_however_the_files_were_saved(authority: Authority, tmp_path, way) -> None:
     """The file has two authorities, and the first one is needed."""
-    if not has_memfd:
-        monkeypatch.delattr("os.memfd_create", raising=False)
     good, revoked = authority.issue("good"), authority.issue("bad")
     other = Authority(tmp_path).file.read_bytes()
 
@@ -57,6 +52,37 @@ def test_connections_work_however_the_files_were_saved(
     server = server_context(certificates)
     assert not server.objection(shake_hands(server, client_context(certificates)))
     assert server.objection(shake_hands(server, client_context(revoked)))
+
+
+@pytest.mark.parametrize(
+    ("save", "problem"),
+    [
+        (lambda text: (text + textwrap.indent(text, "  ")).encode(), "is indented"),
+        (lambda text: f"\t{text}{text}".encode("utf-8-sig"), "is indented"),
+        (lambda text: text.encode("utf-16"), "is not saved as UTF-8"),
+        (lambda text: text.encode().ljust(FILE_BYTES_MAX + 1), "larger than 16 MiB"),
+    ],
+)
+def test_a_file_that_openssl_cannot_read_whole_is_refused(
+    authority: Authority, tmp_path, save, problem
+) -> None:
+    (tmp_path / "ca.pem").write_bytes(save(authority.file.read_text()))
+    with pytest.raises(UsageError, match=rf"ca\.pem.* {problem}"):
+        client_context(Certificates(trusted_ca_file=str(tmp_path / "ca.pem")))
+
+
+@pytest.mark.skipif(os.name == "nt", reason="pipes have no such path on Windows")
+@pytest.mark.parametrize("has_memfd", [True, False])
+def test_a_file_may_be_a_pipe(authority: Authority, monkeypatch, has_memfd) -> None:
+    if not has_memfd:
+        monkeypatch.delattr("os.memfd_create", raising=False)
+    reading, writing = os.pipe()
+    with open(reading, "rb"):
+        with open(writing, "wb") as pipe:
+            pipe.write(authority.file.read_bytes())
+        client = client_context(replace(authority.issue("client"), trusted_ca_file=f"/dev/fd/{reading}"))
+    server = server_context(authority.issue("server"))
+    assert not server.objection(shake_hands(server, client))
 
 
 def test_the_error_for_another_kind_of_file_names_it_and_the_cause(

@@ -51,7 +51,7 @@ def test_a_secret_is_the_same_however_it_was_saved(saved: Any) -> None:
         (SECRET * 100, "must have 16 to 1024 characters"),
         (f"# The secret of the cluster\n{SECRET}", "several lines"),
         (SECRET.encode() + b"\xff", "not text"),
-        (SECRET.encode("utf-16-le"), "not text"),
+        (bytes(64), "not text"),
         (f"{SECRET}\u200b", "invisible character"),
         (f"{SECRET}\udcff", "not text"),
         ([], "1 to 4 secrets"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import copy
 import sys
 from collections.abc import Iterator
@@ -11,9 +12,7 @@ import click
 
 from oarlock.cli.flags import Command
 from oarlock.cli.quoting import as_text, words
-from oarlock.host.text_files import decode_text, marked_encoding
-
-_NAME = "standard input"
+from oarlock.host.text_files import not_text
 
 
 def input_lines() -> Iterator[str]:
@@ -22,22 +21,12 @@ def input_lines() -> Iterator[str]:
     Keys and values may be any bytes: `as_bytes` turns a line back into the bytes that were read.
 
     Raises:
-        UsageError: The encoding cannot be determined.
+        UsageError: A line has a NUL character, as every line in UTF-16 does.
     """
-    stream = sys.stdin.buffer
-    data = stream.readline()
-    mark, encoding = marked_encoding(data)
-    data = data.removeprefix(mark) if encoding == "utf-8" else data
-    if b"\n" not in data and data.count(b"\r") > 1 and b"\0" not in data:  # all lines end with CR
-        yield from map(as_text, data.splitlines())
-        return
-    while data:
-        if b"\0" in data:  # UTF-16, which can only be decoded as a whole
-            lines = decode_text(data + stream.read(), _NAME).encode().split(b"\n")
-            yield from map(as_text, lines if lines[-1] else lines[:-1])
-            return
-        yield as_text(data.removesuffix(b"\n").removesuffix(b"\r"))
-        data = stream.readline()
+    for line in iter(sys.stdin.buffer.readline, b""):
+        if b"\0" in line:
+            raise not_text("standard input")
+        yield as_text(line.removeprefix(codecs.BOM_UTF8).removesuffix(b"\n").removesuffix(b"\r"))
 
 
 def read_password(prompt: str, *, confirm: bool = False) -> str:

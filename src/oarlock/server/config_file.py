@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from oarlock.errors import UsageError
-from oarlock.host.text_files import odd_character, read_text
+from oarlock.host.text_files import read_text
 from oarlock.server import config_keys, flag_table, unsupported_flags, value_parsers
 
 if TYPE_CHECKING:
@@ -59,20 +59,12 @@ def read_config_file(name: str) -> ConfigFile:
     except RecursionError:
         raise UsageError(f"--config-file {name}: lists or sections are nested too deeply") from None
     except ValueError as error:
-        raise UsageError(f"--config-file {name}: {error}{_hint(content, str(error))}") from None
+        raise UsageError(f"--config-file {name}: {error}") from None
     return ConfigFile(
         found.values,
         [f"--config-file {name}: {problem}" for problem in found.problems],
         [f"--config-file {name}: {warning}" for warning in found.ignored],
     )
-
-
-def _hint(content: str, complaint: str) -> str:
-    """Return a hint about an invisible character that may have caused a parse error."""
-    for number, line in enumerate(content.split("\n"), 1):
-        if (odd := odd_character(line.partition("#")[0])) and odd not in complaint:
-            return f"; line {number} has {odd}: replace it"
-    return ""
 
 
 def _parse(content: str, suffix: str) -> ConfigFile:

@@ -8,15 +8,16 @@ objects.
 from __future__ import annotations
 
 import re
+import unicodedata
 from functools import cache
 
 import yaml
 from yaml import MappingNode, Node, ScalarNode, SequenceNode
 
-from oarlock.host.text_files import odd_character
-
 _TAG = "tag:yaml.org,2002:"
 _QUOTED_OR_TAB = re.compile(r"""("(?:[^"\\\n]|\\.)*"|'[^'\n]*')|\t""")
+_ODD = re.compile(r"[\xa0\xad\u2000-\u200b\u202f\u2060\u3000\ufeff]|(?<![^\s=,\[(])[‘“„]")
+"""Invisible spaces and typographic quotes. YAML makes them part of a value, such as the data directory."""
 
 
 class NotYaml(ValueError):
@@ -81,7 +82,8 @@ def _scalar(node: Node) -> str:
         raise ValueError("expected a string, a number or a list of strings")
     text: str = node.value
     _check_tag(node, f"{_TAG}str", yaml.resolver.Resolver().resolve(ScalarNode, text, (True, False)))
-    if not node.style and (odd := odd_character(text)):
+    if not node.style and (found := _ODD.search(text)):
+        odd = f"a {unicodedata.name(found[0]).lower()} (U+{ord(found[0]):04X})"
         raise ValueError(f"line {_line(node)} has {odd}: replace it, or put the text in double quotes")
     return text
 

@@ -253,7 +253,10 @@ def _require_certificate(context: ssl.SSLContext, certificates: Certificates, pu
 
 
 def _load_cert_chain(context: ssl.SSLContext, certificate_file: str, key_file: str) -> None:
-    with pem.clean(certificate_file, pem.CERTIFICATE) as certificate, pem.clean(key_file, pem.KEY) as key:
+    with (
+        pem.checked_path(certificate_file, pem.CERTIFICATE) as certificate,
+        pem.checked_path(key_file, pem.KEY) as key,
+    ):
         try:
             # Without a password argument, OpenSSL would ask for one on the terminal.
             context.load_cert_chain(certificate, key, password="")
@@ -268,7 +271,7 @@ def _trust(context: SealedContext, file: str) -> None:
         if isinstance(file, pem.Source):  # Its user may have no directory to write to.
             context.trust_only(cadata=pem.read(file, pem.AUTHORITIES).decode("ascii", "ignore"))
             return
-        with pem.clean(file, pem.AUTHORITIES) as path:
+        with pem.checked_path(file, pem.AUTHORITIES) as path:
             context.trust_only(cafile=path)
     except OSError as error:
         raise UsageError(f"{file} does not hold {pem.AUTHORITIES.what}: {reason(error)}") from None

@@ -1,9 +1,4 @@
-"""Reads PEM files even if they are in UTF-16, are indented, or have non-Unix line endings.
-
-OpenSSL silently skips what it does not recognise, so it would ignore an indented certificate in a CA bundle.
-This module therefore gives OpenSSL a normalized copy of any irregularly formatted file: in memory where the
-system allows it, and otherwise in a private directory, for as long as OpenSSL reads it.
-"""
+"""Checks that a PEM file has the expected kind of content, and hands it to OpenSSL."""
 
 from __future__ import annotations
 
@@ -17,10 +12,11 @@ from pathlib import Path
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.host.text_files import marked_encoding
+from oarlock.host.text_files import read_small_file
 
-_BEGIN = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----$", re.MULTILINE)
-_BLOCK = re.compile(rb"^-----BEGIN .*?^-----END ", re.MULTILINE | re.DOTALL)
+_BEGIN = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----\s*$", re.MULTILINE)
+_INDENTED = re.compile(rb"^(\xef\xbb\xbf)?[ \t]+-----BEGIN ", re.MULTILINE)
+"""OpenSSL silently skips such a block, for example one authority of several. It allows a byte-order mark."""
 _BINARY = re.compile(rb"\x30[\x80-\x84]")
 """The first bytes of DER files and PKCS #12 archives: an ASN.1 sequence."""
 
@@ -52,18 +48,14 @@ class Source(str):
 
 
 @contextmanager
-def clean(file: str, content: PemType) -> Iterator[str]:
-    """Yield the path of a PEM file with the content of `file`, normalized for OpenSSL if necessary.
-
-    Raises like `read`.
-    """
-    text = read(file, content)
-    is_on_disk = not isinstance(file, Source)
-    if is_on_disk and _BLOCK.findall(text) == _BLOCK.findall(_bytes(file).replace(b"\r\n", b"\n")):
-        yield file
-    else:
-        with as_file(text) as path:
+def checked_path(file: str, content: PemType) -> Iterator[str]:
+    """Yield a path at which OpenSSL can read the content of `file`. Raises like `read`."""
+    data = read(file, content)
+    if isinstance(file, Source) or not os.path.isfile(file):  # A pipe can be read only once.
+        with as_file(data) as path:
             yield path
+    else:
+        yield file
 
 
 @contextmanager
@@ -83,41 +75,29 @@ def as_file(text: bytes) -> Iterator[str]:
 
 
 def read(file: str, content: PemType) -> bytes:
-    """Return the content of a PEM file, normalized so that any library can parse it.
+    """Return the content of a PEM file.
 
     Raises:
         UsageError: the file cannot be read, or has the wrong kind of content. The message names the cause.
     """
-    data = _bytes(file)
-    text = _cleaned(data, content)
-    labels = [label.decode() for label in _BEGIN.findall(text)]
+    if isinstance(file, Source):  # A string in TOML may be indented like the lines around it.
+        data = "".join(f"{line.strip()}\n" for line in file.pem().splitlines()).encode()
+    else:
+        data = read_small_file(file)
+    if content is REVOKED and _BINARY.match(data):  # authorities publish DER, and etcd reads both
+        return b"-----BEGIN X509 CRL-----\n" + encodebytes(data) + b"-----END X509 CRL-----\n"
+    if _INDENTED.search(data):
+        raise UsageError(f"{file} is indented: remove the white space at the start of its lines")
+    labels = [label.decode() for label in _BEGIN.findall(data)]
     if not any(label.endswith(content.labels) for label in labels):
         raise UsageError(
             f"{file} does not hold {content.what} in PEM format: {_describe_content(data, labels)}"
         )
-    if content is KEY and b"ENCRYPTED" in text:
+    if content is KEY and b"ENCRYPTED" in data:
         raise UsageError(
             f"{file} is encrypted: save it without a password with `openssl pkey -in {file} -out …`"
         )
-    return text
-
-
-def _bytes(file: str) -> bytes:
-    if isinstance(file, Source):
-        return file.pem().encode()
-    try:
-        return Path(file).read_bytes()
-    except OSError as error:
-        raise UsageError(f"{file}: {error.strerror}") from None
-
-
-def _cleaned(data: bytes, content: PemType) -> bytes:
-    if content is REVOKED and _BINARY.match(data):  # authorities publish DER, and etcd reads both
-        return b"-----BEGIN X509 CRL-----\n" + encodebytes(data) + b"-----END X509 CRL-----\n"
-    mark, encoding = marked_encoding(data)
-    if mark:
-        data = data[len(mark) :].decode(encoding, "replace").encode()
-    return b"".join(line.strip() + b"\n" for line in data.splitlines())
+    return data
 
 
 def _describe_content(data: bytes, labels: list[str]) -> str:
@@ -125,4 +105,4 @@ def _describe_content(data: bytes, labels: list[str]) -> str:
         return f"it holds {', '.join(dict.fromkeys(labels))}"
     if _BINARY.match(data):
         return "it is binary (DER or PKCS #12): convert it with `openssl x509 -inform der`, pkey or pkcs12"
-    return "it has no line like -----BEGIN …-----"
+    return "it has no line like -----BEGIN …-----, or is not saved as UTF-8"

@@ -49,12 +49,10 @@ PLAIN = 'value("é") = "1"\n\nput é "two words"\n\nget é\n\n'
         PLAIN.encode(),
         codecs.BOM_UTF8 + PLAIN.encode(),
         PLAIN.replace("\n", "\r\n").encode(),
-        codecs.BOM_UTF16_LE + PLAIN.replace("\n", "\r\n").encode("utf-16-le"),
-        codecs.BOM_UTF16_BE + PLAIN.encode("utf-16-be"),
     ],
-    ids=["plain", "mark", "Windows", "UTF-16", "UTF-16 BE"],
+    ids=["plain", "mark", "Windows"],
 )
-def test_a_transaction_is_read_in_any_marked_encoding(typed: Typed, data: bytes) -> None:
+def test_a_transaction_may_have_a_byte_order_mark_or_windows_line_ends(typed: Typed, data: bytes) -> None:
     code, (request,), _ = typed(data)
     assert (code, request.compare[0].key, request.success[0].request_put.value) == (
         0,
@@ -62,6 +60,14 @@ def test_a_transaction_is_read_in_any_marked_encoding(typed: Typed, data: bytes)
         b"two words",
     )
     assert request.failure[0].request_range.key == "é".encode()
+
+
+def test_a_transaction_in_utf_16_is_refused(typed: Typed) -> None:
+    assert typed(PLAIN.encode("utf-16")) == (
+        2,
+        [],
+        "oarlock: standard input: not UTF-8 text: save it as UTF-8\n",
+    )
 
 
 def test_bytes_that_are_not_utf8_are_kept(typed: Typed) -> None:

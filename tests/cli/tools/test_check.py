@@ -44,19 +44,15 @@ def test_a_history_is_read_in_any_marked_encoding(oarlock: Oarlock, history: Pat
 
 
 @pytest.mark.parametrize(
-    ("data", "message"),
-    [
-        (HEADER.encode("utf-16-le"), "line 1: not UTF-8, but possibly UTF-16: save the file as UTF-8"),
-        (
-            b"\xff\xfe" + HEADER.encode("utf-16-le") + b"\0",
-            "invalid UTF-16-LE despite its byte-order mark: save it as UTF-8",
-        ),
-        (HEADER.encode() + WRITE.replace("k", "é").encode("latin-1"), "line 2: not UTF-8"),
-    ],
+    "data", [HEADER.encode("utf-16") + b"\0", (HEADER + WRITE.replace("k", "é")).encode("latin-1")]
 )
-def test_a_wrong_encoding_is_reported(oarlock: Oarlock, history: Path, data: bytes, message: str) -> None:
+def test_a_wrong_encoding_is_reported(oarlock: Oarlock, history: Path, data: bytes) -> None:
     history.write_bytes(data)
-    assert oarlock("check", str(history)) == (2, "", f"oarlock: {history}: {message}\n")
+    assert oarlock("check", str(history)) == (
+        2,
+        "",
+        f"oarlock: {history}: not UTF-8 text: save it as UTF-8\n",
+    )
 
 
 def test_a_bad_history_exits_with_1_and_says_where(oarlock: Oarlock, history: Path) -> None:

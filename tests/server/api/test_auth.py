@@ -365,9 +365,9 @@ async def test_a_secret_signs_tokens_with_its_exact_bytes(guarded: GuardedMember
     assert jwt.decode(token, key_for("HS256", secret), ["HS256"])["username"] == "ann"
 
 
-def test_a_key_file_may_be_utf_16_with_windows_line_ends(tmp_path: Path) -> None:
+def test_a_key_file_may_have_a_byte_order_mark_and_windows_line_ends(tmp_path: Path) -> None:
     for file in key_files(tmp_path, ec.generate_private_key(ec.SECP256R1())):
-        file.write_bytes(file.read_text().replace("\n", "\r\n").encode("utf-16"))
+        file.write_bytes(file.read_text().replace("\n", "\r\n").encode("utf-8-sig"))
     options = f"sign-method=ES256,priv-key={tmp_path}/private.pem,pub-key={tmp_path}/public.pem"
     JwtTokens(SimpleNamespace(auth=None), options)  # type: ignore[arg-type]
 

@@ -4,7 +4,6 @@ import asyncio
 import os
 import subprocess
 import sys
-import textwrap
 from pathlib import Path
 
 import oarlock.client
@@ -21,8 +20,8 @@ def kill_the_leader(cluster):
 
 
 def etcd(kind):
-    Path("indented.pem").write_text(textwrap.indent(Path("ca.pem").read_text(), "  "), "utf-16")
-    files = Certificates(cert_file="client.pem", key_file="client.key", trusted_ca_file="indented.pem")
+    Path("notepad.pem").write_text(Path("ca.pem").read_text(), "utf-8-sig")
+    files = Certificates(cert_file="client.pem", key_file="client.key", trusted_ca_file="notepad.pem")
     return kind(ENDPOINTS, ssl=client_context(files, ["h2"]), timeout=60)
 
 

@@ -29,7 +29,6 @@ from oarlock.cli.output import show
 from oarlock.cli.quoting import QUOTED, unquoted
 from oarlock.cli.standard_input import input_lines, read_command
 from oarlock.client import txn
-from oarlock.host.text_files import odd_character
 from oarlock.rpc.etcd_pb import rpc_pb2
 
 Item = TypeVar("Item")
@@ -71,8 +70,7 @@ def txn_command(interactive: bool, **options: Any) -> None:
             try:
                 yield parse(line.strip())
             except click.ClickException as error:
-                hint = f"; it contains {odd}: replace it" if (odd := odd_character(line)) else ""
-                message = f"line {number}: {error.format_message()}: {line}{hint}"
+                message = f"line {number}: {error.format_message()}: {line}"
                 raise Failure(message, INVALID_INPUT) from None
         raise Failure(
             "the input ends before the transaction is complete: end each list with an empty line",

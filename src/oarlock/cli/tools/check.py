@@ -7,8 +7,10 @@ timeout. `check perf` and `check datascale`, which measure a cluster, are in `oa
 from __future__ import annotations
 
 import io
+import json
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +23,7 @@ from oarlock.cli.options import duration_option, json_option
 from oarlock.cli.streams import status_line
 from oarlock.errors import UsageError
 from oarlock.host.escaping import one_line
+from oarlock.host.text_files import not_text
 from oarlock.ready.wording import json_text
 
 if TYPE_CHECKING:
@@ -93,26 +96,19 @@ def _read(path: Path) -> History:
     from oarlock.linearizability import HistoryError, parse_history
 
     try:
-        with file_errors(path), click.open_file(str(path), "rb") as file:
-            return parse_history(_lines(file))
+        with file_errors(path), click.open_file(str(path), "rb") as file, closing(_lines(file)) as lines:
+            return parse_history(lines)
     except HistoryError as error:
         raise UsageError(f"{path}: {error}") from None
-    except UnicodeDecodeError as error:
-        raise UsageError(
-            f"{path}: invalid {error.encoding.upper()} despite its byte-order mark: save it as UTF-8"
-        ) from None
+    except UnicodeDecodeError:
+        raise not_text(str(path)) from None
 
 
-def _lines(file: Any) -> Iterator[bytes | str]:
+def _lines(file: Any) -> Generator[str]:
     """Yield the lines of a history file, limiting each read to the parser's maximum line length."""
-    from oarlock.host.text_files import marked_encoding
     from oarlock.linearizability.history import LINE_BYTES_MAX
 
-    _, encoding = marked_encoding(file.peek(4))
-    if encoding == "utf-8":
-        yield from iter(lambda: file.readline(LINE_BYTES_MAX + 2), b"")
-        return
-    text = io.TextIOWrapper(file, encoding)
+    text = io.TextIOWrapper(file, json.detect_encoding(file.peek(4)))
     try:
         yield from iter(lambda: text.readline(LINE_BYTES_MAX + 2), "")
     finally:

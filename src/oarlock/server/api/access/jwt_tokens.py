@@ -13,7 +13,6 @@ import re
 import time
 from collections.abc import Callable
 from functools import lru_cache
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import jwt
@@ -22,6 +21,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from oarlock.errors import UsageError
+from oarlock.host.text_files import read_small_file
 from oarlock.rpc.grpc import RpcError, StatusCode
 from oarlock.server.kv import Store
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
@@ -156,6 +156,6 @@ def _read(file: str) -> bytes:
     if not file:
         raise UsageError("--auth-token jwt: priv-key is required: the file with the secret")
     try:
-        return Path(file).read_bytes()
-    except OSError as error:
-        raise UsageError(f"--auth-token jwt: {file}: {error.strerror}") from None
+        return read_small_file(file)
+    except UsageError as error:
+        raise UsageError(f"--auth-token jwt: {error}") from None
