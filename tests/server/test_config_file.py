@@ -259,6 +259,15 @@ def test_odd_toml_gets_a_message(tmp_path: Path, text: str, message: str) -> Non
         load(tmp_path / "a.toml", text)
 
 
+def test_json_may_have_escaped_characters(tmp_path: Path) -> None:
+    assert load(tmp_path / "a.json", json.dumps({"name": "ä😀"})).name == "ä😀"
+
+
+def test_wrong_json_is_not_taken_for_toml(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match=r"a\.json: not YAML: .* line 2"):
+        load(tmp_path / "a.json", '// a comment\n{"name": "a"}')
+
+
 K3S = {
     "advertise-client-urls": "https://10.0.0.1:2379",
     "client-transport-security": {

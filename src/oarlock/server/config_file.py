@@ -94,7 +94,7 @@ def _parse(content: str, suffix: str) -> ConfigFile:
         nodes = read_yaml(content)
     except ValueError as error:
         is_toml = wrong and isinstance(error, NotYaml) and not re.search(r"(?m)^[\w-]+:\s|\A\s*{", content)
-        raise ValueError(wrong if is_toml else str(error)) from None
+        raise ValueError(wrong if is_toml and suffix != ".json" else str(error)) from None
     if wrong and any("=" in key for key in nodes):  # a line of TOML with a colon is valid YAML, too
         raise ValueError(wrong)
     found = ConfigFile()

@@ -80,7 +80,8 @@ def _scalar(node: Node) -> str:
     """Return a scalar verbatim. Raises `ValueError`."""
     if not isinstance(node, ScalarNode):
         raise ValueError("expected a string, a number or a list of strings")
-    text: str = node.value
+    # JSON writes a character such as an emoji as two escapes, which PyYAML does not join.
+    text: str = node.value.encode("utf-16", "surrogatepass").decode("utf-16")
     _check_tag(node, f"{_TAG}str", yaml.resolver.Resolver().resolve(ScalarNode, text, (True, False)))
     if not node.style and (found := _ODD.search(text)):
         odd = f"a {unicodedata.name(found[0]).lower()} (U+{ord(found[0]):04X})"

@@ -105,4 +105,4 @@ def _describe_content(data: bytes, labels: list[str]) -> str:
         return f"it holds {', '.join(dict.fromkeys(labels))}"
     if _BINARY.match(data):
         return "it is binary (DER or PKCS #12): convert it with `openssl x509 -inform der`, pkey or pkcs12"
-    return "it has no line like -----BEGIN …-----, or is not saved as UTF-8"
+    return "it has no line like -----BEGIN …-----, or is not saved as UTF-8 with LF or CRLF line ends"
