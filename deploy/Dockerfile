@@ -1,5 +1,8 @@
 # docker build -t oarlock -f deploy/Dockerfile .
-# By default, the image runs the server. For a ready member, mount its file, and give these arguments:
+# By default, the image runs the server on the container's own loopback address, so nothing outside can reach it.
+# To open it, without authentication, to whoever can reach the container, give these arguments:
+#   serve --data-dir /data --listen-client-urls http://0.0.0.0:2379
+# For a ready member, mount its file, and give these:
 #   replica serve --config /run/secrets/member.toml --data-dir /data --monitor http://0.0.0.0:7201
 FROM python:3.12-slim AS build
 COPY pyproject.toml README.md LICENSE /source/
@@ -14,4 +17,4 @@ VOLUME /data
 EXPOSE 2379 2380 7001 7101 7201
 ENV PATH=/opt/oarlock/bin:$PATH
 ENTRYPOINT ["oarlock"]
-CMD ["serve", "--data-dir", "/data", "--listen-client-urls", "http://0.0.0.0:2379"]
+CMD ["serve", "--data-dir", "/data"]

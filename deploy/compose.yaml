@@ -13,6 +13,8 @@ x-member: &member
     OARLOCK_DATA_DIR: /data
     OARLOCK_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     OARLOCK_LISTEN_PEER_URLS: http://0.0.0.0:2380
+    # A member cannot tell that its port is only published on loopback, where DNS rebinding would reach it.
+    OARLOCK_HOST_WHITELIST: 127.0.0.1,localhost,a,b,c
     OARLOCK_INITIAL_CLUSTER: a=http://a:2380,b=http://b:2380,c=http://c:2380
 
 services:

@@ -1,6 +1,7 @@
 # Three members in Kubernetes: kubectl apply -f deploy/kubernetes.yaml
 # Build the image from deploy/Dockerfile first, and push it to a registry that your nodes can pull from. Clients use
-# http://oarlock:2379 in the same namespace.
+# http://oarlock:2379 in the same namespace. As with etcd, every pod that can reach the members may read and change
+# all data, until you set up TLS with certificates: see docs/guide/server/tls.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from oarlock.host.addresses import is_loopback
 from oarlock.server.processes import ProcessCluster, http_get
 from oarlock.server.settings import load_settings
 from tests.polling import PATIENCE
@@ -51,12 +52,13 @@ def test_the_members_in_the_compose_file_form_a_cluster() -> None:
             each: (f"http://{each}:2380",) for each in compose["services"]
         }
         assert settings.advertise_client_urls == (f"http://{name}:2379",)
+        assert set(settings.host_whitelist) == {"127.0.0.1", "localhost", *compose["services"]}
         assert service["volumes"] == [f"data-{name}:{settings.data_dir}"]
     tags = [service.get("image", name) for name, service in compose["services"].items() if "build" in service]
     assert len(set(tags)) == len(tags)
 
 
-def test_the_image_starts_a_member_that_others_can_reach() -> None:
+def test_the_image_starts_a_member_on_loopback() -> None:
     lines = dict(
         line.split(" ", 1) for line in (DEPLOY / "Dockerfile").read_text().splitlines() if " " in line
     )
@@ -64,8 +66,23 @@ def test_the_image_starts_a_member_that_others_can_reach() -> None:
     assert command_name == "serve"
     settings = load_settings(flags, {})
     assert str(settings.data_dir) == lines["VOLUME"]
-    ports = {address.port for address in (*settings.listen_client, *settings.listen_peer)}
+    addresses = [address for each in settings.listening.values() for address in each]
+    assert all(is_loopback(address.host) for address in addresses)
+    ports = {address.port for address in addresses}
     assert ports | {7001, 7101, 7201} == set(map(int, lines["EXPOSE"].split()))
+
+
+def test_the_container_in_the_guide_listens_on_its_published_port() -> None:
+    [commands] = [
+        each for each in blocks(ROOT / "docs/guide/server/services.md", "sh") if "docker run" in each
+    ]
+    options, _, flags = commands.replace("\\\n", "").partition(" oarlock serve ")
+    settings = load_settings(flags.split(), {})
+    [address] = settings.listen_client
+    assert address.host == "0.0.0.0"
+    assert f"--publish 127.0.0.1:{address.port}:{address.port} " in options
+    assert f":{settings.data_dir}" in options
+    assert "127.0.0.1" in settings.host_whitelist
 
 
 def test_the_shop_gets_its_variables_and_a_name_that_lists_all_members() -> None:
