@@ -1,10 +1,11 @@
-"""Measure what `build=` and `shared=True` cost the shop of `against_postgres.py`, at a follower.
+"""Measure what `build=`, `shared=True` and `secret=` cost the shop of `against_postgres.py`, at a follower.
 
 The settings take turns in each round. The first one is the base of the ratios. With `--against`, each setting
 is also compared with itself in another release. The CPU time is that of the callers and all three members.
 
     .venv/bin/python benchmarks/settings_cost.py
     .venv/bin/python benchmarks/settings_cost.py --blocking
+    .venv/bin/python benchmarks/settings_cost.py --settings plain secret --callers 1 100
     .venv/bin/python benchmarks/settings_cost.py --settings both --against ../earlier-checkout/src
 """
 
@@ -24,14 +25,14 @@ from harness.report import machine, print_table, ratio_of_rounds, rounded, run_b
 from harness.shop_runs import SETTINGS, Result, adopt_shared_members, measure, start_oarlock
 from harness.systems import in_turn
 
-LOADS = ["reads, 1 caller", "reads, 32 callers", "orders, 1 caller", "orders, 32 callers"]
+CALLERS = {1: "1 caller", 32: "32 callers", 100: "100 callers"}
 
 
 def compare(rounds: dict[str, list[dict[str, Result]]], base: str, others: list[str]) -> None:
     """Print the results of one system, and the ratios of the others to it."""
     for heading, field, unit in (("rate", "rate", "/s"), ("CPU time per call", "cpu", "µs")):
         rows, ratios = [], defaultdict(list)
-        for load in LOADS:
+        for load in rounds[base][0]:
             values = {name: [getattr(each[load], field) for each in rounds[name]] for name in rounds}
             cells = [ratio_of_rounds(values[name], values[base]) for name in others]
             rows.append([load, rounded(median(values[base]), unit), *cells])
@@ -46,6 +47,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument
     add("--settings", nargs="+", choices=SETTINGS, default=list(SETTINGS), help="default: all")
+    add("--callers", nargs="+", type=int, choices=CALLERS, default=[1, 32], help="default: 1 32")
     add("--state", choices=shop.SHOPS, default="SQLite", help="default: SQLite")
     add("--blocking", action="store_true", help="call from threads, through oarlock.sync")
     add("--against", type=Path, help="the src directory of another release")
@@ -60,6 +62,7 @@ def main() -> None:
         parser.error(f"{options.against} has no package oarlock: pass the src directory of a checkout")
     warn_if_unoptimized()
     adopt_shared_members()
+    loads = [f"{call}, {CALLERS[count]}" for call in ("reads", "orders") for count in options.callers]
     systems = {}
     for name in options.settings:
         settings = json.dumps({**SETTINGS[name], "blocking": options.blocking})
@@ -70,7 +73,7 @@ def main() -> None:
     for number in range(options.rounds):
         for name in in_turn(list(systems), number):
             print(f"round {number + 1} of {options.rounds}: {name}", file=sys.stderr)
-            rounds[name].append(asyncio.run(measure(systems[name], LOADS, options)))
+            rounds[name].append(asyncio.run(measure(systems[name], loads, options)))
 
     print(f"\n{machine()}; rounds: {options.rounds}")
     compare(rounds, options.settings[0], options.settings[1:])

@@ -47,6 +47,8 @@ LOADS = {
     "orders, 32 callers": Load(32, ITEMS),
     "orders of one item, 32 callers": Load(32, 1),
 }
+"""The loads that are compared with PostgreSQL, which needs a connection for each caller."""
+ALL_LOADS = LOADS | {"reads, 100 callers": Load(100, 0), "orders, 100 callers": Load(100, ITEMS)}
 
 
 class Line(pydantic.BaseModel):
@@ -125,7 +127,7 @@ async def run_load(
     seconds: float,
 ) -> tuple[int, float]:
     """Return the number of completed calls, and the seconds that they took."""
-    load, known, numbers = LOADS[name], new_order(), itertools.count()
+    load, known, numbers = ALL_LOADS[name], new_order(), itertools.count()
     await place(0, known)
     if await find(known.id) != known:
         raise RuntimeError("an order has changed in the store")
@@ -144,7 +146,7 @@ def run_blocking_load(
     replica: oarlock.sync.Replica, shop: Any, name: str, seconds: float
 ) -> tuple[int, float]:
     """Do the same as `run_load`, with a thread for each caller."""
-    load, known, numbers = LOADS[name], new_order(), itertools.count()
+    load, known, numbers = ALL_LOADS[name], new_order(), itertools.count()
     replica.submit(shop.place, 0, known)
     reader = replica.stale(STALE_SECONDS) if load.is_stale else replica
     began = time.monotonic()
@@ -188,7 +190,7 @@ async def run_member(shop: Any, options: dict[str, Any]) -> None:
         place, stale = partial(replica.submit, shop.place), replica.stale(STALE_SECONDS)
         while line := await asyncio.to_thread(sys.stdin.readline):
             name, seconds = json.loads(line)
-            reader = stale if LOADS[name].is_stale else replica
+            reader = stale if ALL_LOADS[name].is_stale else replica
             result = await run_load(place, partial(reader.query, shop.find), name, seconds)
             report(result, has_same_role=replica.is_leader == leads)
 

@@ -34,6 +34,7 @@ SETTINGS = {
     "build": {"build": "benchmark"},
     "shared": {"shared": True},
     "both": {"build": "benchmark", "shared": True},
+    "secret": {"secret": "the secret of this benchmark"},
 }
 
 RunLoad = Callable[[str, float], Awaitable[tuple[int, float]]]
