@@ -35,6 +35,8 @@ from typing_extensions import ReadOnly, TypeAliasType
 from oarlock.host.concurrency.termination import is_shutdown
 from oarlock.library.consistency import outside_state
 from oarlock.library.named.client import unknown_fields
+from oarlock.machine.analysis.contents import is_stateless
+from oarlock.machine.analysis.uses import Uses, names_in
 from oarlock.machine.encoding import bounded_encoding
 from oarlock.machine.encoding.codec import Codec
 from oarlock.machine.encoding.details import details_of, with_details
@@ -43,9 +45,7 @@ from oarlock.machine.encoding.pydantic_models import encode_value, is_serialized
 from oarlock.machine.encoding.type_tree import Kind, tree_of
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.wrapped_defaults import is_wrapped, plain_default
-from oarlock.machine.snapshots.contents import is_stateless
 from oarlock.machine.snapshots.copies import count_arguments
-from oarlock.machine.snapshots.uses import Uses, names_in
 from oarlock.machine.values.constraints import constraints_test, has_validators
 from oarlock.machine.values.gate import reason
 from oarlock.rpc.http2.hpack import Decoder
@@ -231,7 +231,7 @@ def commands(self: Any, other: Any) -> Any:
 
 
 def test_the_bytecode_shows_what_a_function_changes() -> None:
-    """See `machine/snapshots/uses.py`."""
+    """See `machine/analysis/uses.py`."""
     uses = Uses([commands])  # type: ignore[list-item]
     assert (uses.assigned, uses.assigned_globals) == ({"total", "gone"}, {"TABLE"})
     assert "owner" in uses.identical
@@ -288,7 +288,7 @@ def test_the_text_of_a_counter_reveals_its_position() -> None:
 
 
 def test_locks_and_frozen_dataclasses_are_recognized() -> None:
-    """See `machine/snapshots/contents.py` and `machine/encoding/graph.py`."""
+    """See `machine/analysis/contents.py` and `machine/encoding/graph.py`."""
     for lock in (threading.Lock(), threading.RLock()):
         assert is_resource(type(lock))
         assert is_stateless(lock)

@@ -11,7 +11,7 @@ from types import FunctionType, ModuleType
 from zlib import crc32
 
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.snapshots.contents import file_of, globals_of, is_installed, package_of
+from oarlock.machine.analysis.contents import file_of, globals_of, is_installed, package_of
 
 _NOT_FOLLOWED = {"oarlock", *sys.stdlib_module_names} - {"__main__"}
 """Packages whose modules are ignored unless they define a class of the state machine."""

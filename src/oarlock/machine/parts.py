@@ -104,7 +104,7 @@ def annotated_parts(machine: object) -> dict[str, Any]:
 @lru_cache(maxsize=4096)
 def _replaced_attributes(cls: Any) -> Mapping[str, str]:
     # A client starts sooner without the analysis.
-    from oarlock.machine.snapshots.uses import assigned_attributes_of, attributes_of
+    from oarlock.machine.analysis.uses import assigned_attributes_of, attributes_of
 
     found: dict[str, str] = {}
     for name in dir(cls):

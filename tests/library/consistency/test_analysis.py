@@ -18,7 +18,7 @@ import oarlock
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.remote.failures import known_to
 from oarlock.machine import CaptureFailed
-from oarlock.machine.snapshots import contents, reach
+from oarlock.machine.analysis import contents, reach
 from oarlock.server.processes import HOST, PortReservation
 from tests.machine.snapshots.test_caches import call, member
 
@@ -168,7 +168,7 @@ def test_a_lazy_object_stays_asleep(deploy, place):
 
 def test_a_failed_analysis_of_the_bytecode_only_keeps_the_log(deploy, monkeypatch):
     monkeypatch.setattr(reach, "Uses", reach.Uses)
-    top = FAILING + "oarlock.machine.snapshots.reach.Uses = fail"
+    top = FAILING + "oarlock.machine.analysis.reach.Uses = fail"
     message = objection(after_deployment(deploy, top=top))
     assert "what its commands change could not be checked (RuntimeError: not configured)" in message
     assert not objection(deploy(top=top, body=OWN_METHODS))

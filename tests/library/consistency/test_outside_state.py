@@ -13,9 +13,9 @@ import pytest
 
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.machine import CaptureFailed
+from oarlock.machine.analysis import reach
+from oarlock.machine.analysis.contents import is_installed, items_of
 from oarlock.machine.captures import Captures
-from oarlock.machine.snapshots import reach
-from oarlock.machine.snapshots.contents import is_installed, items_of
 from tests.machine.snapshots.test_caches import call, member
 
 PROGRAM = """

@@ -15,8 +15,8 @@ from zlib import crc32
 from oarlock.library.source_code import code_of, is_program, source_modules
 from oarlock.library.versions.code_identity import Survey
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.analysis.contents import file_of, globals_of, is_installed, package_of
 from oarlock.machine.built_in.tenure import Build, runs_application
-from oarlock.machine.snapshots.contents import file_of, globals_of, is_installed, package_of
 from oarlock.machine.versions import SWITCH
 
 

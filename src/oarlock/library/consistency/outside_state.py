@@ -13,12 +13,7 @@ from itertools import count, islice
 from typing import Any
 
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
-from oarlock.machine.encoding.unordered_checksum import checksum
-from oarlock.machine.snapshots.advice import declare_cache
-from oarlock.machine.snapshots.census import weight
-from oarlock.machine.snapshots.contents import (
+from oarlock.machine.analysis.contents import (
     Program,
     all_attributes,
     describe,
@@ -31,10 +26,15 @@ from oarlock.machine.snapshots.contents import (
     owner_of,
     walk,
 )
+from oarlock.machine.analysis.reach import Reach
+from oarlock.machine.analysis.uses import Uses
+from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
+from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.snapshots.advice import declare_cache
+from oarlock.machine.snapshots.census import weight
 from oarlock.machine.snapshots.derived import DerivedPair
-from oarlock.machine.snapshots.reach import Reach
 from oarlock.machine.snapshots.settings import methods_of
-from oarlock.machine.snapshots.uses import Uses
 
 _VALUES_MAX = 10_000
 """Up to this size, the objects of a global are walked. A larger one is only encoded."""

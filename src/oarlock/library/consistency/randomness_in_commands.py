@@ -1,7 +1,7 @@
 """Finds the commands that visibly read the clock or use randomness.
 
 Members notice that only when their results differ, which a single member never does. Unlike
-`oarlock.machine.snapshots.randomness`, this search stays quiet in doubt, because its findings are warnings.
+`oarlock.machine.analysis.randomness`, this search stays quiet in doubt, because its findings are warnings.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.analysis.contents import Program, globals_of, package_of
+from oarlock.machine.analysis.randomness import is_source_name
+from oarlock.machine.analysis.reach import Reach, default_factories
+from oarlock.machine.analysis.uses import called_as, classes_called_in, codes_in, names_in, paths_in
 from oarlock.machine.encoding.records import Record, Style, style_of
-from oarlock.machine.snapshots.contents import Program, globals_of, package_of
-from oarlock.machine.snapshots.randomness import is_source_name
-from oarlock.machine.snapshots.reach import Reach, default_factories
-from oarlock.machine.snapshots.uses import called_as, classes_called_in, codes_in, names_in, paths_in
 
 _log = logging.getLogger("oarlock.library")
 

@@ -17,9 +17,9 @@ from types import CodeType, TracebackType
 from oarlock.errors import CommandFailed
 from oarlock.host.escaping import one_line
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.analysis.contents import Program, is_known_library
+from oarlock.machine.analysis.uses import is_at_raise
 from oarlock.machine.recent_commands import CommandRecord
-from oarlock.machine.snapshots.contents import Program, is_known_library
-from oarlock.machine.snapshots.uses import is_at_raise
 
 _log = logging.getLogger("oarlock.library")
 

@@ -60,7 +60,7 @@ def _belongs_on_loop(job: Callable[..., Any]) -> bool:
     if code.co_name != "<lambda>" and "asyncio" not in code.co_names:
         return False
     # Few jobs get this far, and a client starts sooner without the analysis.
-    from oarlock.machine.snapshots.uses import attributes_of, passed_attributes
+    from oarlock.machine.analysis.uses import attributes_of, passed_attributes
 
     if attributes_of(code, "asyncio") & _NEEDING_THE_LOOP:
         return True

@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, TypeVar
 
 from oarlock.errors import UsageError, invariant
+from oarlock.machine.analysis.contents import all_attributes
 from oarlock.machine.backends.base import Backend
 from oarlock.machine.backends.originals import Originals
 from oarlock.machine.built_in.extensions import Extensions
@@ -22,7 +23,6 @@ from oarlock.machine.parts import by_prefix, replaced_attributes
 from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.census import Stepwise, finish
-from oarlock.machine.snapshots.contents import all_attributes
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.reader import StateReader

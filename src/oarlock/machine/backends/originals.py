@@ -7,8 +7,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
+from oarlock.machine.analysis.contents import all_attributes, is_mutable, items_of, walk
 from oarlock.machine.parts import Parts
-from oarlock.machine.snapshots.contents import all_attributes, is_mutable, items_of, walk
 from oarlock.machine.snapshots.initial import machines_in
 from oarlock.machine.values.generics import GenericMachine
 

@@ -178,7 +178,7 @@ def _hook_of(cls: Any, style: Style) -> Callable[[Any], Any] | None:
 def _assigned_by(function: Any) -> list[str]:
     if not hasattr(function, "__code__"):
         return []
-    from oarlock.machine.snapshots.uses import stored_attributes  # That module depends on this one.
+    from oarlock.machine.analysis.uses import stored_attributes  # That module depends on this one.
 
     return stored_attributes(function.__code__)
 

@@ -11,6 +11,5 @@ each slice.
 
 `initial` provides the fresh instance into which a snapshot is loaded. It makes `copies`, with `stand_ins` for
 connections, resets the caches, and keeps their `anchors` in the state. `settings` decides what commands could
-change: `reach` finds their code, `uses` reads it, and `contents` looks into the values. `randomness` finds
-what `__init__` computes anew each time. `advice` words the declarations that settle a doubt.
+change, with `oarlock.machine.analysis`. `advice` words the declarations that settle a doubt.
 """

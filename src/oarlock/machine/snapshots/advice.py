@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
-from oarlock.machine.snapshots.contents import all_attributes
+from oarlock.machine.analysis.contents import all_attributes
 from oarlock.machine.versions import declared_by
 
 NEEDS_UPGRADE = (

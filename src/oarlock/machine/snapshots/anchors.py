@@ -16,9 +16,7 @@ from typing import Any
 
 import msgspec
 
-from oarlock.machine.encoding.atoms import ATOMS
-from oarlock.machine.encoding.graph import MAP, OBJECT, SEQUENCE, attributes, is_resource, layout
-from oarlock.machine.snapshots.contents import (
+from oarlock.machine.analysis.contents import (
     all_attributes,
     is_machine,
     is_mutable,
@@ -26,6 +24,8 @@ from oarlock.machine.snapshots.contents import (
     package_of,
     walk,
 )
+from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.graph import MAP, OBJECT, SEQUENCE, attributes, is_resource, layout
 from oarlock.machine.snapshots.incremental import CopyOnWriteMachine
 
 Path = tuple[Any, ...]

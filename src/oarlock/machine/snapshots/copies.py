@@ -11,9 +11,9 @@ from itertools import count
 from types import BuiltinFunctionType, CellType, FunctionType, MethodType, ModuleType
 from typing import Any
 
+from oarlock.machine.analysis.contents import all_attributes, is_machine, items_of, owner_of, walk
 from oarlock.machine.encoding.graph import OBJECT, layout
 from oarlock.machine.snapshots.anchors import set_attribute
-from oarlock.machine.snapshots.contents import all_attributes, is_machine, items_of, owner_of, walk
 
 _FUNCTIONS = (FunctionType, BuiltinFunctionType)
 

@@ -13,6 +13,14 @@ from typing import Any
 
 import msgspec
 
+from oarlock.machine.analysis.contents import (
+    Program,
+    all_attributes,
+    describe,
+    is_self_contained,
+    owner_of,
+)
+from oarlock.machine.analysis.randomness import drawn_attributes
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.codec import Codec
@@ -28,16 +36,8 @@ from oarlock.machine.parts import (
     replaced_attributes,
 )
 from oarlock.machine.snapshots.advice import annotate, declare_cache
-from oarlock.machine.snapshots.contents import (
-    Program,
-    all_attributes,
-    describe,
-    is_self_contained,
-    owner_of,
-)
 from oarlock.machine.snapshots.copies import copy_of, count_arguments
 from oarlock.machine.snapshots.initial import InitialState
-from oarlock.machine.snapshots.randomness import drawn_attributes
 from oarlock.machine.snapshots.settings import COMMANDS, Changes, checksum_of, mutable_ids
 from oarlock.machine.values.annotations import TYPE_CHECKING_ADVICE, attribute_hints
 from oarlock.machine.values.generics import hints_of

@@ -11,10 +11,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from oarlock.machine.declare import hooks_of
-from oarlock.machine.encoding.graph import LEAF, OBJECT, Difference, attributes, caches_of, layout
-from oarlock.machine.snapshots.anchors import Anchors, set_attributes
-from oarlock.machine.snapshots.contents import (
+from oarlock.machine.analysis.contents import (
     Program,
     all_attributes,
     describe,
@@ -26,6 +23,9 @@ from oarlock.machine.snapshots.contents import (
     outside_machines,
     walk,
 )
+from oarlock.machine.declare import hooks_of
+from oarlock.machine.encoding.graph import LEAF, OBJECT, Difference, attributes, caches_of, layout
+from oarlock.machine.snapshots.anchors import Anchors, set_attributes
 from oarlock.machine.snapshots.copies import copy_of
 from oarlock.machine.snapshots.settings import COMMANDS, Changes, mutable_ids
 from oarlock.machine.snapshots.stand_ins import Trial

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from oarlock.machine.analysis.contents import package_of
 from oarlock.machine.declare import hooks_of
 from oarlock.machine.encoding.details import Details
 from oarlock.machine.encoding.former_names import by_former_names
@@ -13,7 +14,6 @@ from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.snapshots import verification
 from oarlock.machine.snapshots.census import Indivisible, Stepwise, repeated_objects
-from oarlock.machine.snapshots.contents import package_of
 from oarlock.machine.snapshots.exact_slices import ExactSlices
 from oarlock.machine.snapshots.incremental import is_incremental
 from oarlock.machine.snapshots.initial import machines_in

@@ -11,6 +11,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
+from oarlock.machine.analysis.contents import all_attributes
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.encoding.details import with_details
 from oarlock.machine.encoding.encoded import Encoded, decode_plain
@@ -25,7 +26,6 @@ from oarlock.machine.evolution.remedies import Remedies
 from oarlock.machine.evolution.state_names import names_in
 from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.parts import Parts, keeping_parts
-from oarlock.machine.snapshots.contents import all_attributes
 from oarlock.machine.snapshots.cursor import Chunks, Cursor
 from oarlock.machine.snapshots.format import (
     DecodedSnapshot,

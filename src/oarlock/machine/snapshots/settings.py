@@ -6,10 +6,7 @@ from collections.abc import Collection, Iterable
 from types import BuiltinFunctionType, FunctionType
 from typing import Any
 
-from oarlock.machine.declare import kind_of
-from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
-from oarlock.machine.encoding.unordered_checksum import checksum
-from oarlock.machine.snapshots.contents import (
+from oarlock.machine.analysis.contents import (
     Program,
     all_attributes,
     is_fixed,
@@ -22,8 +19,11 @@ from oarlock.machine.snapshots.contents import (
     owner_of,
     walk,
 )
+from oarlock.machine.analysis.reach import Reach
+from oarlock.machine.declare import kind_of
+from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
+from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.snapshots.copies import copy_of
-from oarlock.machine.snapshots.reach import Reach
 
 COMMANDS = ("command", "upgrade")
 _VALUES_MAX = 100_000

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from oarlock.machine.analysis.contents import is_machine
 from oarlock.machine.encoding.graph import Checksums, attributes
 from oarlock.machine.parts import has_snapshot_methods
-from oarlock.machine.snapshots.contents import is_machine
 from oarlock.machine.snapshots.initial import InitialState
 from oarlock.machine.snapshots.settings import Changes
 

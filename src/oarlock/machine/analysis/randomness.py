@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from types import FunctionType
 from typing import Any
 
-from oarlock.machine.snapshots.contents import Program
-from oarlock.machine.snapshots.reach import Reach, default_factories
-from oarlock.machine.snapshots.uses import CONSTRUCTORS, assignments_in, called_as, codes_in
+from oarlock.machine.analysis.contents import Program
+from oarlock.machine.analysis.reach import Reach, default_factories
+from oarlock.machine.analysis.uses import CONSTRUCTORS, assignments_in, called_as, codes_in
 
 _MODULES = frozenset(["random", "secrets", "tempfile", "time"])
 _FUNCTIONS = frozenset(

@@ -20,8 +20,8 @@ from itertools import pairwise
 from types import CodeType, FunctionType, ModuleType, TracebackType
 from typing import Any, NamedTuple
 
+from oarlock.machine.analysis.contents import is_fixed, items_of
 from oarlock.machine.encoding.graph import OBJECT, attributes, layout
-from oarlock.machine.snapshots.contents import is_fixed, items_of
 
 _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD")
 _LOADS = (*_ATTRIBUTE_LOADS, "LOAD_GLOBAL", "LOAD_DEREF")

@@ -13,12 +13,12 @@ from typing import Any
 
 from msgspec import Struct
 
+from oarlock.machine.analysis.contents import Program, describe, globals_of, is_machine, items_of, package_of
+from oarlock.machine.analysis.uses import CONSTRUCTORS, Uses, codes_in, names_in
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.graph import OBJECT, layout
-from oarlock.machine.snapshots.contents import Program, describe, globals_of, is_machine, items_of, package_of
-from oarlock.machine.snapshots.uses import CONSTRUCTORS, Uses, codes_in, names_in
 
 _NO_COMMANDS = frozenset({"__init_subclass__", "__class_getitem__", "snapshot", "restore", *CONSTRUCTORS})
 """The methods of a state machine that only run in a command if it calls them by name."""
