@@ -12,7 +12,6 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from graphlib import TopologicalSorter
-from itertools import combinations
 from pathlib import Path
 
 import pytest
@@ -26,7 +25,14 @@ LAYERS = {"" if name == "oarlock" else name: set(below.split(", ")) - {"nothing"
 """Package → what it may import directly, from the tables in ARCHITECTURE.md."""
 
 VALUE_LAYERS = ("machine/encoding/", "machine/evolution/", "machine/values/")
-"""The packages that deal with the application's values. None imports a later one."""
+"""The packages that deal with the application's values."""
+_INSIDE_MACHINE = ARCHITECTURE.partition("#### Inside `machine`")[2].partition("\n###")[0]
+MACHINE_LAYERS = {
+    name: number
+    for number, cell in enumerate(re.findall(r"^\| (`[^|]*) \|", _INSIDE_MACHINE, re.MULTILINE), 1)
+    for name in re.findall(r"`(\w+)`", cell)
+}
+"""Module or subpackage of `machine` → its row in the table. The modules without a row count as 0."""
 
 PURE = tuple(name for name, _, pure in _ROWS if pure.startswith("yes"))
 IMPURE_FILES = {"rpc/http2/aio.py"} | {
@@ -39,12 +45,11 @@ IMPURE_FILES = {"rpc/http2/aio.py"} | {
         "encoding/equality",
         "encoding/graph",
         "encoding/warnings",
-        "values/loans",
+        "loans",
         "backends/originals",
-        *(
-            f"snapshots/{each}"
-            for each in ("anchors", "contents", "copies", "reach", "settings", "stand_ins")
-        ),
+        "analysis/contents",
+        "analysis/reach",
+        *(f"snapshots/{each}" for each in ("anchors", "copies", "settings", "stand_ins")),
         "snapshots/census",
         "snapshots/slice_check",
     )
@@ -211,18 +216,19 @@ def test_imports_point_down(path: Path) -> None:
         assert target in may, f"{label(path)}:{line} imports {name}; {package or 'the top'} may not"
 
 
-@pytest.mark.parametrize(("lower", "upper"), list(combinations(VALUE_LAYERS, 2)))
-def test_the_packages_for_values_import_each_other_in_one_direction(lower: str, upper: str) -> None:
-    def imports_between(source: str, target: str) -> list[str]:
-        return [
-            f"{label(path)}:{line} imports {name}"
-            for path in (SOURCE / source).rglob("*.py")
-            for line, name in imports(path)
-            if f"{name}.".replace(".", "/").startswith(f"oarlock/{target}")
-        ]
-
-    assert imports_between(upper, lower)
-    assert imports_between(lower, upper) == []
+@pytest.mark.slow
+@holds_for_each(sorted((SOURCE / "machine").rglob("*.py")))
+def test_imports_inside_machine_point_down(path: Path) -> None:
+    own = path.relative_to(SOURCE / "machine").with_suffix("").parts[0]
+    if own == "__init__":
+        return
+    assert own in MACHINE_LAYERS or path.parent.name == "machine", f"{own} has no row in ARCHITECTURE.md"
+    for line, name in imports(path):
+        if name.startswith("oarlock.machine."):
+            target = name.split(".")[2]
+            assert MACHINE_LAYERS.get(target, 0) <= MACHINE_LAYERS.get(own, 0), (
+                f"{label(path)}:{line} imports {name}"
+            )
 
 
 @pytest.mark.slow
@@ -309,10 +315,10 @@ def test_pure_modules_never_iterate_over_a_set_expression(path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_only_two_modules_read_bytecode() -> None:
+def test_only_three_modules_read_bytecode() -> None:
     pattern = re.compile(r"^ *(import|from) (dis|opcode)\b|\.opname\b|\.co_code\b", re.MULTILINE)
     readers = {path.name for path in SOURCE.rglob("*.py") if pattern.search(path.read_text())}
-    assert readers == {"uses.py", "code_identity.py"}
+    assert readers == {"instructions.py", "uses.py", "code_identity.py"}
 
 
 def test_http2_uses_asyncio_in_one_file_only() -> None:

@@ -14,7 +14,7 @@ READERS_OF_TEXTS = {
     "client/watch.py": ["etcd's reason for cancelling a watch"],
     "errors.py": ["shortens a quoted timeout, and decides nothing"],
     "lab/site.py": ["edits HTML"],
-    "machine/execution/on_leader/entries.py": ["our own, in a logged failure, which has no code"],
+    "machine/backends/entries.py": ["our own, in a logged failure, which has no code"],
     "machine/values/gate.py": ["msgspec's"],
     "machine/encoding/reader.py": ["msgspec's"],
     "monitoring/sqlite_findings.py": ["a warning in a status, by the constant from which it was made"],

@@ -16,10 +16,10 @@ import pytest
 import oarlock
 from oarlock import Busy, CommandFailed, SessionExpired, UsageError, WrongVersion
 from oarlock.machine import Command
+from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.built_in import sessions
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.sessions import encode_close
-from oarlock.machine.execution.on_leader.entries import Diverged
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import encode_call
 from oarlock.machine.versions import encode_switch

@@ -14,10 +14,10 @@ from oarlock.machine.clock import running_extensions
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.copying import deep_copy
 from oarlock.machine.levels import Since
+from oarlock.machine.loans import Holder, current_loans
 from oarlock.machine.values.calls import spec_of
 from oarlock.machine.values.generics import GenericMachine
 from oarlock.machine.values.items import items_of
-from oarlock.machine.values.loans import Holder, current_loans
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from oarlock.machine import command, query
 from oarlock.machine.built_in.cleanup import clear_table
 from oarlock.machine.built_in.deadlines import plain, shallow_copy, unexpired, whole
 from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
-from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, Rereadable
+from oarlock.machine.encoding.incremental import CopyOnWriteMachine, FrozenState, Rereadable
 from oarlock.machine.topics import topic
 
 T = TypeVar("T")

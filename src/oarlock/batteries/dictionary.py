@@ -11,9 +11,9 @@ from oarlock.machine.built_in.cleanup import clear_table
 from oarlock.machine.built_in.deadlines import plain, shallow_copy, unexpired, whole
 from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.encoding.atoms import ATOMS
-from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.encoding.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.loans import current_loans
 from oarlock.machine.topics import topic
-from oarlock.machine.values.loans import current_loans
 
 K = TypeVar("K")
 V = TypeVar("V")

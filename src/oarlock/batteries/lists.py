@@ -9,7 +9,7 @@ from typing import Any, Generic, TypeVar
 from oarlock.batteries.battery import Battery, Stored, lend, note_read, unshared
 from oarlock.machine import command, query
 from oarlock.machine.built_in.cleanup import release
-from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.encoding.incremental import CopyOnWriteMachine, FrozenState
 
 T = TypeVar("T")
 

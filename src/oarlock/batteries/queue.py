@@ -23,9 +23,9 @@ from oarlock.machine.built_in.timeline import Timed, Timeline
 from oarlock.machine.clock import deadline, has_passed, query_clock, running_epoch, running_extensions
 from oarlock.machine.declare import extension
 from oarlock.machine.encoding.copying import deep_copy
-from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, Rereadable
+from oarlock.machine.encoding.incremental import CopyOnWriteMachine, FrozenState, Rereadable
+from oarlock.machine.loans import current_loans
 from oarlock.machine.topics import claims, supplies
-from oarlock.machine.values.loans import current_loans
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
 from oarlock.machine.built_in.cleanup import clear_table
-from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.encoding.incremental import CopyOnWriteMachine, FrozenState
 from oarlock.machine.topics import topic
 
 T = TypeVar("T")

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.versions import BUILT_IN
 
 if TYPE_CHECKING:  # A client uses this module, and loads no adapter.
     from oarlock.machine.adapter import MachineAdapter

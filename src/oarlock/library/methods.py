@@ -14,7 +14,6 @@ from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.library.results import Draft, draft_of, is_small_atom
 from oarlock.machine import StateMachine
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.encoding.codec import Codec
@@ -29,6 +28,7 @@ from oarlock.machine.values.calls import (
     spec_of,
 )
 from oarlock.machine.values.generics import hints_of
+from oarlock.machine.versions import BUILT_IN
 
 
 class _Method(NamedTuple):

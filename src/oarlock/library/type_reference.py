@@ -20,8 +20,8 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.machine import Machine, StateMachine
+from oarlock.machine.annotations import signature_of
 from oarlock.machine.encoding.atoms import ATOMS
-from oarlock.machine.values.annotations import signature_of
 
 _MAIN, _MAIN_ELSEWHERE = "__main__", "__mp_main__"
 """The name of the main module, and its name in processes that import it."""

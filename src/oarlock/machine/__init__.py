@@ -6,13 +6,15 @@ implements the lower-level `Machine` interface, whose commands are bytes.
 Reading order: `declare` (the application's API), `ports` (the runtime's interface), `commands` (which calls
 may enter the log), `adapter` (holds a state with its sessions), `dispatcher` (applies entries), `execution`
 (the two ways to run a command), `backends` (store the state), `captures` (for snapshots), `clock` (the
-cluster clock) and `parts` (nested state machines). The other packages describe themselves: `encoding`,
-`evolution` and `values`, each of which builds on those before it, and `snapshots` and `built_in`.
+cluster clock) and `parts` (nested state machines). The subpackages describe themselves. They import each
+other in one direction, which ARCHITECTURE.md shows.
 
 `versions` supports rolling upgrades of a class, and `levels` those of Oarlock. `topics` says which queries a
-command can affect. `context` fixes the context variables with which the application's code runs.
-`direct_calls` and `fingerprints` detect bugs of the application, and `tracebacks` keeps failures from holding
-memory. `byte_commands` has what callers need of a `Machine`, and `lost_commands` how soon they retry.
+command can affect. `context` fixes the context variables with which the application's code runs. `loans` lets
+a command go on changing what it has stored in a battery. `annotations` and `instructions` read a class's
+annotations and a function's bytecode. `direct_calls` and `fingerprints` detect bugs of the application, and
+`tracebacks` keeps failures from holding memory. `byte_commands` has what callers need of a `Machine`, and
+`lost_commands` how soon they retry.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from oarlock.errors import Busy, with_code
 from oarlock.machine.backends.base import Backend, Upgrades
 from oarlock.machine.backends.bytes import BytesBackend
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
+from oarlock.machine.built_in.extensions import ENABLE
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.built_in.tenure import Tenure
 from oarlock.machine.byte_commands import is_machine
@@ -38,6 +38,7 @@ from oarlock.machine.execution.on_leader.executor import Executor
 from oarlock.machine.execution.ports import Execution
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.levels import Since
+from oarlock.machine.loans import Loans
 from oarlock.machine.parts import parts_by_path
 from oarlock.machine.ports import Capture, Command, InThread, Machine
 from oarlock.machine.recent_commands import CommandRecord, RecentCommands
@@ -45,9 +46,8 @@ from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.values.calls import Call
-from oarlock.machine.values.loans import Loans
 from oarlock.machine.values.usual_calls import UsualCalls
-from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, with_version
+from oarlock.machine.versions import BUILT_IN, SWITCH, ClusterVersion, NewerVersion, with_version
 
 T = TypeVar("T")
 

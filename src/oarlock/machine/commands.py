@@ -14,14 +14,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
-from oarlock.machine.built_in.extensions import (
-    BEGIN_EPOCH,
-    BUILT_IN,
-    ENABLE,
-    LOCKS,
-    Extensions,
-    NotEnabled,
-)
+from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, LOCKS, Extensions, NotEnabled
 from oarlock.machine.built_in.sessions import MANAGEMENT, checksum_of
 from oarlock.machine.declare import StateMachine, commands_of, level_of, queries_of, upgrades_of
 from oarlock.machine.encoding.unordered_checksum import checksum
@@ -39,7 +32,7 @@ from oarlock.machine.values.calls import (
     is_too_deep,
     spec_of,
 )
-from oarlock.machine.versions import check_version, declared_by
+from oarlock.machine.versions import BUILT_IN, check_version, declared_by
 
 
 class BoundCommand(NamedTuple):

@@ -14,9 +14,9 @@ from types import FunctionType, MethodType
 from typing import Any, NamedTuple, TypeVar, overload
 
 from oarlock.errors import UsageError
+from oarlock.machine.annotations import signature_of
 from oarlock.machine.context import note_context
 from oarlock.machine.direct_calls import original_function, wrap_commands
-from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.versions import check_version, declare
 
 Function = TypeVar("Function", bound=Callable[..., Any])

@@ -15,7 +15,7 @@ from typing import Any, Protocol, cast
 
 from oarlock.caching import cached_property
 from oarlock.errors import UsageError
-from oarlock.machine.values.loans import current_loans, with_loans
+from oarlock.machine.loans import current_loans, with_loans
 
 _ARGUMENTS_MAX = 200
 """Argument lists longer than this many characters are omitted from the error message."""

@@ -32,10 +32,10 @@ from oarlock.machine.clock import CommandClock
 from oarlock.machine.execution.failures import incompatible
 from oarlock.machine.execution.ports import Execution
 from oarlock.machine.levels import Since
+from oarlock.machine.loans import current_loans
 from oarlock.machine.ports import Command
 from oarlock.machine.tracebacks import drop_tracebacks
 from oarlock.machine.values.calls import Call, decode_call
-from oarlock.machine.values.loans import current_loans
 from oarlock.machine.versions import SWITCH, current_version
 
 if TYPE_CHECKING:

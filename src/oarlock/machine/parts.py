@@ -10,11 +10,11 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any, cast
 
 from oarlock.errors import UsageError
+from oarlock.machine.annotations import annotated_names
 from oarlock.machine.declare import StateMachine, check_method, kind_of
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.former_names import by_former_names, current_name
 from oarlock.machine.encoding.records import style_of
-from oarlock.machine.values.annotations import annotated_names
 from oarlock.machine.values.generics import GenericMachine
 from oarlock.machine.versions import declared_by
 

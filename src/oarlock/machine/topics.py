@@ -11,9 +11,9 @@ from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 
 from oarlock.errors import UsageError
+from oarlock.machine.annotations import signature_of
 from oarlock.machine.declare import Function
 from oarlock.machine.parts import parts_of
-from oarlock.machine.values.annotations import signature_of
 
 TopicsOf = Callable[[Any, Sequence[Any]], Sequence[Hashable] | None]
 """Returns the topics of a call, given the state machine and the arguments. None stands for all topics."""

@@ -21,6 +21,8 @@ from oarlock.errors import IncompatibleCode, UsageError
 
 T = TypeVar("T")
 
+BUILT_IN = "oarlock/"
+"""The prefix of the built-in commands. The prefix cannot collide with a method or attribute name."""
 SWITCH = "machine/switch"
 """The command that switches the version. Its name cannot clash with a method name."""
 _DECLARED = "__oarlock_declared__"

@@ -38,7 +38,7 @@ from oarlock.errors import (
 )
 from oarlock.host.garbage import note_processed
 from oarlock.machine import Command, Machine, TakesLong
-from oarlock.machine.execution.on_leader.entries import Diverged
+from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.execution.on_leader.executor import Executor
 from oarlock.raft import EntryKind, Raft, Ready
 from oarlock.raft.messages import InstallSnapshot

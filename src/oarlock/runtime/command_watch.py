@@ -11,7 +11,7 @@ import logging
 import math
 from collections.abc import Callable
 
-from oarlock.machine.execution.on_leader.entries import OVERDUE
+from oarlock.machine.backends.entries import OVERDUE
 from oarlock.machine.execution.on_leader.executor import Batch, Executor, RunningCommand
 from oarlock.runtime.command_thread import CommandThread
 

@@ -26,7 +26,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.execution.on_leader.entries import EXECUTED_PREFIX
+from oarlock.machine.backends.entries import EXECUTED_PREFIX
 from oarlock.raft import Index, NodeId, Raft
 from oarlock.raft.leader_state import LeaderState
 from oarlock.raft.quorum import VoteResult, vote_result

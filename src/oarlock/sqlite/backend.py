@@ -22,13 +22,13 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, Busy, DiskFailure, IncompatibleCode, UsageError
 from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.machine.backends.base import Backend, Dispatch, Pin, QueryInterrupted, Upgrades
+from oarlock.machine.backends.entries import takes_long
 from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
 from oarlock.machine.clock import CommandClock, now
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine, upgrades_of
 from oarlock.machine.execution.failures import upgrade_failure
-from oarlock.machine.execution.on_leader.entries import takes_long
 from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.ports import Capture, CaptureFailed, Command, InThread, Steps, TakesLong, run_steps
 from oarlock.machine.snapshots.format import DecodedSnapshot

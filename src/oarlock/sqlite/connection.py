@@ -19,7 +19,7 @@ from weakref import ref
 
 from oarlock.errors import DiskFailure, UsageError
 from oarlock.machine.backends.base import QueryInterrupted
-from oarlock.machine.values.rows import row_class
+from oarlock.machine.encoding.rows import row_class
 from oarlock.sqlite.rules import Rules
 from oarlock.sqlite.statements import Statement, dropped_by, examine, plain_parameters
 from oarlock.sqlite.written_tables import CACHED_STATEMENTS, WrittenTables

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Self, TypeVar
 
-from oarlock.machine.execution.on_leader.entries import Effects
+from oarlock.machine.backends.entries import Effects
 from oarlock.sqlite.calls import run_call
 from oarlock.sqlite.interrupter import Interrupter
 from oarlock.sqlite.recording import Recording

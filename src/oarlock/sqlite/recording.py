@@ -19,7 +19,7 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.machine.execution.on_leader.entries import Effects
+from oarlock.machine.backends.entries import Effects
 from oarlock.sqlite.spool import Spool
 
 FRAGMENT_BYTES = 256 << 10

@@ -11,8 +11,8 @@ import msgspec
 
 from oarlock.errors import IncompatibleCode
 from oarlock.machine.backends.base import Upgrades
+from oarlock.machine.backends.entries import Diverged, Effects, Executed, Subject
 from oarlock.machine.execution.causes import text_of
-from oarlock.machine.execution.on_leader.entries import Diverged, Effects, Executed, Subject
 from oarlock.machine.ports import InThread, TakesLong
 from oarlock.machine.versions import at_version
 from oarlock.sqlite.connection import disk_failure

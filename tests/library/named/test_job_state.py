@@ -17,7 +17,7 @@ from oarlock.machine import Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in import timeline
 from oarlock.machine.clock import QueryClock
-from oarlock.machine.snapshots.incremental import freeze
+from oarlock.machine.encoding.incremental import freeze
 from oarlock.machine.values.calls import encode_call
 from tests.machine.snapshots.format_5_jobs import CONSUMER, JOBS
 

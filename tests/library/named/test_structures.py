@@ -32,7 +32,7 @@ from oarlock.library.serving import waits
 from oarlock.machine import Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import LEVEL
-from oarlock.machine.snapshots.incremental import freeze
+from oarlock.machine.encoding.incremental import freeze
 from oarlock.machine.values.calls import encode_call, spec_of
 from oarlock.sync.in_memory import InMemoryMember
 from tests.library.remote.test_parts import Shop

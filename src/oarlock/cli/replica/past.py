@@ -45,14 +45,13 @@ from oarlock.library.versions.logged_calls import (
 )
 from oarlock.machine import CaptureFailed, StateMachine
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.backends.entries import Executed, Subject
 from oarlock.machine.built_in.sessions import MANAGEMENT
 from oarlock.machine.commands import CommandTable
 from oarlock.machine.encoding.graph import attributes
-from oarlock.machine.execution.on_leader.entries import Executed, Subject
 from oarlock.machine.execution.on_leader.executor import number_in
 from oarlock.machine.values.calls import Call, decode_call
-from oarlock.machine.versions import mark_of
+from oarlock.machine.versions import BUILT_IN, mark_of
 from oarlock.raft.types import COMMAND, Entry
 from oarlock.ready.member import instantiate, load_machine
 from oarlock.runtime.proposals import TAG_BYTES

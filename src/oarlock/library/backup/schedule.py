@@ -29,7 +29,7 @@ from oarlock.library.backup.store import BackupStore
 from oarlock.library.backup_file import BackupFile
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
-from oarlock.machine.built_in.extensions import BUILT_IN
+from oarlock.machine.versions import BUILT_IN
 from oarlock.node.history import landmark_at, logged_id
 from oarlock.node.rules import State
 from oarlock.raft import NodeId

@@ -14,6 +14,7 @@ from oarlock.library.builds import rules
 from oarlock.library.builds.identity import BuildIdentity
 from oarlock.library.versions.logged_calls import call_in
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.backends.entries import EXECUTED_PREFIX, Subject, decode_executed
 from oarlock.machine.built_in.tenure import (
     BEGIN_TENURE_PREFIX,
     Build,
@@ -22,7 +23,6 @@ from oarlock.machine.built_in.tenure import (
     runs_application,
     stamped,
 )
-from oarlock.machine.execution.on_leader.entries import EXECUTED_PREFIX, Subject, decode_executed
 from oarlock.machine.execution.on_leader.executor import number_in
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import SWITCH, NewerVersion

@@ -8,9 +8,9 @@ from zlib import crc32
 import msgspec
 
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.parts import by_prefix
 from oarlock.machine.snapshots.state_sums import ParsedSums, StateSums, parse_key
+from oarlock.machine.versions import BUILT_IN
 from oarlock.raft import NodeId
 
 _LOCKS = f"{BUILT_IN}locks"

@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from oarlock.library.consistency.checksum_messages import ResultChecksums, StateChecksums
 from oarlock.library.versions.code_rules import is_quorum
-from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.fingerprints import Fingerprints, conflict, first_conflict
 from oarlock.machine.snapshots.state_sums import BYTES, LIVE, ParsedSums, SumKey, comparable, parse_key
+from oarlock.machine.versions import BUILT_IN
 from oarlock.raft.types import Configuration, NodeId
 from oarlock.runtime.divergence import Verdict, agreed_value, judge
 from oarlock.runtime.status import Difference

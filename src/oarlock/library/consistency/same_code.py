@@ -12,7 +12,7 @@ from typing import Self
 from oarlock.library.consistency.checksum_files import RecordedChecksums
 from oarlock.library.consistency.replay_check import engine_in
 from oarlock.library.versions.code_identity import Code
-from oarlock.machine.execution.on_leader.entries import EXECUTED_PREFIX
+from oarlock.machine.backends.entries import EXECUTED_PREFIX
 from oarlock.raft.types import Entry, EntryKind
 from oarlock.runtime.proposals import TAG_BYTES
 

@@ -16,7 +16,7 @@ from oarlock.host.malloc_tuning import return_freed_memory
 from oarlock.library.in_thread import in_thread
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.graph import attributes
-from oarlock.machine.snapshots.incremental import CopyOnWriteMachine
+from oarlock.machine.encoding.incremental import CopyOnWriteMachine
 from oarlock.runtime.runtime import Runtime
 
 SAVED_BYTES_MAX = 1 << 20

@@ -12,9 +12,10 @@ from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
 from oarlock.library.versions.features import Features
 from oarlock.library.versions.peer_code import PeerCode
-from oarlock.machine.built_in.extensions import BUILT_IN, ENABLE
+from oarlock.machine.built_in.extensions import ENABLE
 from oarlock.machine.levels import Since
 from oarlock.machine.snapshots.advice import NEEDS_UPGRADE
+from oarlock.machine.versions import BUILT_IN
 from oarlock.runtime.runtime import Runtime
 
 PAUSE_SECONDS = 0.5

@@ -15,7 +15,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.library.past.randomness_watch import watch_for_randomness
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.execution.on_leader.entries import Executed, Fault, decode_executed, decode_fragment
+from oarlock.machine.backends.entries import Executed, Fault, decode_executed, decode_fragment
 from oarlock.machine.execution.on_leader.executor import as_logged
 from oarlock.machine.values.calls import decode_call, encode_decoded
 from oarlock.sqlite.backend import SqliteBackend

@@ -20,8 +20,8 @@ from oarlock.library.versions.logged_calls import describe
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, StateMachine
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
+from oarlock.machine.backends.entries import decode_executed
 from oarlock.machine.built_in.tenure import stamped
-from oarlock.machine.execution.on_leader.entries import decode_executed
 from oarlock.machine.execution.on_leader.executor import as_logged
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import encode_switch

@@ -16,7 +16,7 @@ import msgspec
 from oarlock import __version__
 from oarlock.errors import UsageError
 from oarlock.library.named.state.structures import Structures
-from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS, Extensions
+from oarlock.machine.built_in.extensions import LOCKS, Extensions
 from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.byte_commands import MachineCommands
 from oarlock.machine.commands import BoundCommand, CommandTable
@@ -26,6 +26,7 @@ from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.parts import by_prefix, parts_by_path
 from oarlock.machine.ports import Machine
 from oarlock.machine.values.calls import spec_of
+from oarlock.machine.versions import BUILT_IN
 
 _STRUCTURES_CHECKSUM = checksum(f"the named structures of Oarlock {__version__}")
 """The release determines their methods, so a client need not describe them all to recognize them."""

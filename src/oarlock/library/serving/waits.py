@@ -34,10 +34,11 @@ from oarlock.library.serving.queries import Queries
 from oarlock.library.serving.queue_lists import QueueLists, QueuesWait, decode_queues_wait
 from oarlock.library.serving.reads import Reads
 from oarlock.machine.backends.base import QueryInterrupted
-from oarlock.machine.built_in.extensions import BUILT_IN, LOCKS
+from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.clock import QueryClock, has_passed
 from oarlock.machine.topics import TopicsOf, is_claim, scope_of, supplied_with
 from oarlock.machine.values.calls import Call, decode_call
+from oarlock.machine.versions import BUILT_IN
 from oarlock.raft.types import COMMAND
 from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.proposals import TAG_BYTES

@@ -32,11 +32,11 @@ from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import describe, file_of, is_known_library, package_of
 from oarlock.machine.analysis.reach import default_factories
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.direct_calls import transparent_wrappers
 from oarlock.machine.encoding.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 from oarlock.machine.encoding.records import Record, Style, style_of
 from oarlock.machine.evolution.nodes import Types
+from oarlock.machine.versions import BUILT_IN
 
 _CONSTANT_VALUES_MAX = 10_000
 _READS_VERSION = "machine_version"

@@ -10,7 +10,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine import Command
-from oarlock.machine.execution.on_leader.entries import (
+from oarlock.machine.backends.entries import (
     EXECUTED_PREFIX,
     FRAGMENT_PREFIX,
     Executed,

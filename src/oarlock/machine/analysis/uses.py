@@ -3,8 +3,8 @@
 Attributes go by name, whatever object they belong to. Only a few patterns count as harmless, so an
 instruction that a later Python adds makes an answer more cautious.
 
-Bytecode changes with each Python, so no other module knows an opcode. The exception is `code_identity`,
-whose checksums are stored.
+Bytecode changes with each Python, so only this module and `oarlock.machine.instructions` know opcodes. The
+exception is `code_identity`, whose checksums are stored.
 """
 
 from __future__ import annotations
@@ -15,19 +15,18 @@ import enum
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache
 from itertools import pairwise
 from types import CodeType, FunctionType, ModuleType, TracebackType
 from typing import Any, NamedTuple
 
 from oarlock.machine.analysis.contents import is_fixed, items_of
 from oarlock.machine.encoding.graph import OBJECT, attributes, layout
+from oarlock.machine.instructions import steps_of
 
 _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD")
 _LOADS = (*_ATTRIBUTE_LOADS, "LOAD_GLOBAL", "LOAD_DEREF")
 _ASSIGNMENTS = ("STORE_ATTR", "DELETE_ATTR")
 _CONSTANTS = ("LOAD_CONST", "LOAD_COMMON_CONSTANT", "LOAD_SMALL_INT")
-_FILLERS = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "KW_NAMES", "TO_BOOL")
 _CALLS = ("PRECALL", "CALL")
 _TESTS = (
     *("CONTAINS_OP", "COMPARE_OP", "IS_OP", "UNARY_NOT"),
@@ -70,24 +69,6 @@ class _Place(NamedTuple):
         return _Place(self.steps, min(max(self.number + by, 0), len(self.steps) - 1))
 
 
-@lru_cache(maxsize=4096)
-def _steps_of(code: CodeType) -> list[dis.Instruction]:
-    """Return the instructions that have an effect."""
-    steps = [each for each in dis.get_instructions(code) if each.opname not in _FILLERS]
-    return [half for each in steps for half in _halves_of(each)]
-
-
-def _halves_of(step: dis.Instruction) -> list[dis.Instruction]:
-    """Split an instruction of Python 3.13 that loads or stores two variables."""
-    if step.opname.count("_FAST") < 2:
-        return [step]
-    kinds = [f"{each}_FAST" for each in step.opname.split("_") if each in ("LOAD", "STORE")]
-    return [
-        step._replace(opname=kind, opcode=dis.opmap[kind], argval=name)
-        for kind, name in zip(kinds, step.argval, strict=True)
-    ]
-
-
 def codes_in(code: CodeType) -> Iterator[CodeType]:
     """Yield the code of a function, and of the functions and comprehensions inside it."""
     yield code
@@ -99,7 +80,7 @@ def codes_in(code: CodeType) -> Iterator[CodeType]:
 def names_in(code: CodeType) -> set[str]:
     """Return the globals and attributes that a function names, also with a literal in `getattr`."""
     names = set(code.co_names) - {"getattr"}
-    for number, step in enumerate(steps := _steps_of(code) if "getattr" in code.co_names else ()):
+    for number, step in enumerate(steps := steps_of(code) if "getattr" in code.co_names else ()):
         if step.argval == "getattr":
             names.add(_literal_of(_Place(steps, number)) or "getattr")
     return names
@@ -107,7 +88,7 @@ def names_in(code: CodeType) -> set[str]:
 
 def passed_attributes(code: CodeType) -> set[str]:
     """Return the attributes that a function loads but never calls, such as `add` in `submit(Counter.add)`."""
-    steps = _steps_of(code)
+    steps = steps_of(code)
     calls = {_start_of(step) for step in steps if step.opname.startswith("CALL")}
     loads = [step for step in steps if step.opname in _ATTRIBUTE_LOADS]
     # In the source, a call begins where its function begins.
@@ -129,18 +110,13 @@ def assigned_attributes_of(code: CodeType, variable: str) -> list[str]:
 
 
 def _attributes(code: CodeType, opnames: Container[str], variable: str) -> list[str]:
-    pairs = pairwise(_steps_of(code))
+    pairs = pairwise(steps_of(code))
     return [step.argval for owner, step in pairs if step.opname in opnames and owner.argval == variable]
-
-
-def stored_attributes(code: CodeType) -> list[str]:
-    """Return the attributes that a function assigns, on any object."""
-    return [step.argval for step in _steps_of(code) if step.opname == "STORE_ATTR"]
 
 
 def assignments_in(code: CodeType) -> Iterator[tuple[set[str], list[str]]]:
     """Split a function after each assignment to attributes, and yield each piece's names and attributes."""
-    steps, start = _steps_of(code), 0
+    steps, start = steps_of(code), 0
     for end, step in enumerate(steps, 1):
         has_more_targets = any(each.opname == "STORE_ATTR" for each in steps[end + 1 : end + 2])
         if end == len(steps) or (step.opname == "STORE_ATTR" and not has_more_targets):
@@ -173,7 +149,7 @@ def paths_in(function: FunctionType, path_of: Callable[[Any], str]) -> Iterator[
             variables[name] = path_of(cell.cell_contents)
     for code in codes_in(function.__code__):
         path, module, line = "", "", None
-        for step in _steps_of(code):
+        for step in steps_of(code):
             if path and step.opname in _ATTRIBUTE_LOADS:
                 path += f".{step.argval}"
                 continue
@@ -194,7 +170,7 @@ def paths_in(function: FunctionType, path_of: Callable[[Any], str]) -> Iterator[
 
 def classes_called_in(code: CodeType, scope: dict[str, Any]) -> Iterator[tuple[Any, int, int | None]]:
     """Yield each global class that a function calls, with the number of arguments and the line."""
-    for number, step in enumerate(steps := _steps_of(code)):
+    for number, step in enumerate(steps := steps_of(code)):
         cls = scope.get(step.argval) if step.opname == "LOAD_GLOBAL" else None
         if issubclass(type(cls), type) and (call := _call_of(steps[number:])) is not None:
             yield cls, call.arg or 0, _line_of(step)
@@ -252,7 +228,7 @@ class Uses:
         for function in functions:
             builds = function.__name__ in CONSTRUCTORS and function not in own_constructors
             for code in codes_in(function.__code__):
-                self._read(_steps_of(code), builds, function.__globals__)
+                self._read(steps_of(code), builds, function.__globals__)
 
     def _read(self, steps: Sequence[dis.Instruction], builds: bool, scope: dict[str, Any]) -> None:
         for number, step in enumerate(steps):

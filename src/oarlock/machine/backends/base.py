@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol, TypeVar
 
+from oarlock.machine.backends.entries import Effects, Executed
 from oarlock.machine.backends.keeper import Keeper
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.evolution.nodes import Types
-from oarlock.machine.execution.on_leader.entries import Effects, Executed
 from oarlock.machine.levels import Since
 from oarlock.machine.ports import Capture, Command
 from oarlock.machine.snapshots.format import DecodedSnapshot

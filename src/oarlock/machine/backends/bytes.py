@@ -17,6 +17,7 @@ from typing import Any, cast
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
+from oarlock.machine.annotations import signature_of
 from oarlock.machine.backends.base import Backend, Dispatch
 from oarlock.machine.built_in.extensions import Extensions, StoredExtensions
 from oarlock.machine.built_in.sessions import SessionRecord, Sessions
@@ -36,7 +37,6 @@ from oarlock.machine.ports import (
 )
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable, KnownSums, StateSums
-from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.values.calls import decode_call
 
 _MAGIC, _EXTENDED_MAGIC, _BUILDS_MAGIC = b"\xc1\x01", b"\xc1\x02", b"\xc1\x04"

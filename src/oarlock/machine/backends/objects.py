@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from oarlock.errors import UsageError, invariant
 from oarlock.machine.analysis.contents import all_attributes
+from oarlock.machine.annotations import annotated_names
 from oarlock.machine.backends.base import Backend
 from oarlock.machine.backends.originals import Originals
 from oarlock.machine.built_in.extensions import Extensions
@@ -37,7 +38,6 @@ from oarlock.machine.snapshots.state_sums import (
 )
 from oarlock.machine.snapshots.undo import resetting_changes
 from oarlock.machine.snapshots.writer import StateWriter
-from oarlock.machine.values.annotations import annotated_names
 from oarlock.machine.values.generics import GenericMachine
 
 T = TypeVar("T")

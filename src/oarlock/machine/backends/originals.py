@@ -19,7 +19,7 @@ _VISITED_MAX = 50_000
 
 
 class Originals:
-    """The objects that recent commands have stored in batteries: see `oarlock.machine.values.loans`.
+    """The objects that recent commands have stored in batteries: see `oarlock.machine.loans`.
 
     To look after every command would cost as much as a snapshot. So the attributes are searched ever more
     rarely for each command, and whenever the state is captured.

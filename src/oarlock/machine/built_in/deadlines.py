@@ -31,7 +31,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 from oarlock.machine.built_in.cleanup import Cleanup, Container, release, running_cleanup
 from oarlock.machine.built_in.timeline import Bound, Run, Timed, Timeline
-from oarlock.machine.snapshots.incremental import Rereadable
+from oarlock.machine.encoding.incremental import Rereadable
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -34,9 +34,8 @@ from oarlock.machine.encoding.pydantic_models import fields_of
 from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.parts import by_prefix
 from oarlock.machine.values.generics import hints_of
+from oarlock.machine.versions import BUILT_IN
 
-BUILT_IN = "oarlock/"
-"""The prefix of the built-in commands. The prefix cannot collide with a method or attribute name."""
 LOCKS = f"{BUILT_IN}locks."
 ENABLE, BEGIN_EPOCH = f"{BUILT_IN}enable", f"{BUILT_IN}begin_epoch"
 """The commands that only a member may propose."""

@@ -8,5 +8,6 @@ Other modules find out what has changed on the way. `graph` compares an object w
 records as `columns`. `losses` searches a decoded value for all that was stored, with `places`, `spelling` and
 `converters`. `unordered_checksum` lets members compare their encodings.
 
-`oarlock.machine.evolution` and `oarlock.machine.values` build on this package, which imports neither.
+`exactness` proves that most values survive, with `model_types` for Pydantic, so that they need no comparison.
+`incremental` lets a thread encode a large battery while commands change it.
 """

@@ -30,9 +30,9 @@ import msgspec
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.columns import ROWS_MIN, as_columns
 from oarlock.machine.encoding.former_names import by_former_names
+from oarlock.machine.encoding.incremental import CopyOnWriteMachine, is_incremental, own_attributes
 from oarlock.machine.encoding.pydantic_models import is_model
 from oarlock.machine.encoding.table_models import is_table, without_state
-from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, is_incremental, own_attributes
 from oarlock.machine.versions import declared_by
 
 LEAF, SEQUENCE, SET, MAP, OBJECT = "leaf", "sequence", "set", "map", "object"

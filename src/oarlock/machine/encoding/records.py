@@ -14,6 +14,7 @@ from msgspec import NODEFAULT
 from oarlock.machine.encoding.former_names import former_names
 from oarlock.machine.encoding.pydantic_models import Incomplete, is_model
 from oarlock.machine.encoding.type_variables import class_hints
+from oarlock.machine.instructions import stored_attributes
 
 
 class Style(enum.Enum):
@@ -176,11 +177,7 @@ def _hook_of(cls: Any, style: Style) -> Callable[[Any], Any] | None:
 
 
 def _assigned_by(function: Any) -> list[str]:
-    if not hasattr(function, "__code__"):
-        return []
-    from oarlock.machine.analysis.uses import stored_attributes  # That module depends on this one.
-
-    return stored_attributes(function.__code__)
+    return stored_attributes(function.__code__) if hasattr(function, "__code__") else []
 
 
 def _instance_in(error: Exception, cls: type) -> Any:

@@ -7,6 +7,4 @@ details. `enums` and `defaults` have the rules that the decision and the transla
 `findings` loads a stored value, and reports what it has lost. `other_versions` finds the log entries that a
 version would misread. `remedies` finds the lines of code with which a refusal ends, with `misfits`,
 `battery_types` and `source_lines`.
-
-This package builds on `oarlock.machine.encoding`, and does not import `oarlock.machine.values`.
 """

@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.encoding.former_names import DECLARATION, by_former_names, former_names
 from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.encoding.pydantic_models import is_model
@@ -27,7 +26,7 @@ from oarlock.machine.evolution.nodes import Node, Types, field_names, is_listed
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.source_lines import default_of_field, default_of_parameter
 from oarlock.machine.evolution.translation import distinct
-from oarlock.machine.versions import declared_by
+from oarlock.machine.versions import BUILT_IN, declared_by
 
 _RECORDS = ("record", "array")
 _FORMS = {

@@ -8,9 +8,9 @@ from contextlib import suppress
 from traceback import walk_tb
 
 from oarlock.errors import OarlockError, UsageError, WrongVersion
+from oarlock.machine.backends.entries import Failed, Fault
 from oarlock.machine.built_in.sessions import FAILED, Outcome
 from oarlock.machine.error_texts import command_failure
-from oarlock.machine.execution.on_leader.entries import Failed, Fault
 from oarlock.machine.values.calls import Call
 
 _TEXT_MAX, _CAUSE_BYTES_MAX = 1 << 16, 1 << 18

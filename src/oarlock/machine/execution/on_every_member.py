@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 from oarlock.errors import CommandFailed, DiskFailure, IncompatibleCode, UsageError, WrongVersion
 from oarlock.machine.backends.base import Upgrades
-from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.byte_commands import Returned
 from oarlock.machine.commands import BoundCommand
 from oarlock.machine.dispatcher import Dispatcher, Skipped
@@ -25,7 +24,7 @@ from oarlock.machine.ports import Command, InThread, TakesLong
 from oarlock.machine.recent_commands import CommandRecord
 from oarlock.machine.values.calls import Call, MethodSignature
 from oarlock.machine.values.usual_calls import UsualCalls
-from oarlock.machine.versions import SWITCH, encode_switch, mark_of
+from oarlock.machine.versions import BUILT_IN, SWITCH, encode_switch, mark_of
 
 if TYPE_CHECKING:
     from oarlock.machine.adapter import MachineAdapter

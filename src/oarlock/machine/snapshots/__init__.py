@@ -1,9 +1,8 @@
 """Snapshots and checksums of a `StateMachine`'s state.
 
 The `writer` encodes the state in the `format` that is stored, and the `reader` restores it. Both use the
-class's own `methods`, or `derived` ones. `verification` judges the trial restore. `incremental` and
-`state_capture` freeze large batteries for a worker thread, and `state_sums` names the checksums that members
-compare.
+class's own `methods`, or `derived` ones. `verification` judges the trial restore. `state_capture` freezes
+large batteries for a worker thread, and `state_sums` names the checksums that members compare.
 
 `large_states` captures a large state in steps. The `census` weighs it and finds its shared objects, `shells`
 cuts its large containers out, the `slicer` encodes those into a `sliced_state`, and `slice_check` verifies

@@ -26,7 +26,7 @@ from oarlock.machine.analysis.contents import (
 )
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.graph import MAP, OBJECT, SEQUENCE, attributes, is_resource, layout
-from oarlock.machine.snapshots.incremental import CopyOnWriteMachine
+from oarlock.machine.encoding.incremental import CopyOnWriteMachine
 
 Path = tuple[Any, ...]
 """The names of the attributes, the keys and the positions that lead from a state machine to an object."""

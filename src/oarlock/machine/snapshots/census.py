@@ -8,7 +8,7 @@ from itertools import chain, islice
 from typing import Any, NamedTuple, TypeVar, cast
 
 from oarlock.machine.encoding.graph import LEAF, MAP, OBJECT, fields_by_name, layout, read_all
-from oarlock.machine.snapshots.incremental import CopyOnWriteMachine
+from oarlock.machine.encoding.incremental import CopyOnWriteMachine
 
 T = TypeVar("T")
 Stepwise = Generator[None, None, T]

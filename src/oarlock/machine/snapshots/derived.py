@@ -21,6 +21,7 @@ from oarlock.machine.analysis.contents import (
     owner_of,
 )
 from oarlock.machine.analysis.randomness import drawn_attributes
+from oarlock.machine.annotations import TYPE_CHECKING_ADVICE, attribute_hints
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.codec import Codec
@@ -39,7 +40,6 @@ from oarlock.machine.snapshots.advice import annotate, declare_cache
 from oarlock.machine.snapshots.copies import copy_of, count_arguments
 from oarlock.machine.snapshots.initial import InitialState
 from oarlock.machine.snapshots.settings import COMMANDS, Changes, checksum_of, mutable_ids
-from oarlock.machine.values.annotations import TYPE_CHECKING_ADVICE, attribute_hints
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.versions import declared_by
 

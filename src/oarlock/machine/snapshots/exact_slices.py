@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.encoding.codec import with_text_dates
+from oarlock.machine.encoding.exactness import Exactness, Proof
 from oarlock.machine.snapshots.methods import SnapshotMethods
-from oarlock.machine.values.exactness import Exactness, Proof
 from oarlock.machine.values.gate import ENCODE_ERRORS
 
 

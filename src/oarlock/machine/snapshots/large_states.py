@@ -11,11 +11,11 @@ from oarlock.machine.declare import hooks_of
 from oarlock.machine.encoding.details import Details
 from oarlock.machine.encoding.former_names import by_former_names
 from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.incremental import is_incremental
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.snapshots import verification
 from oarlock.machine.snapshots.census import Indivisible, Stepwise, repeated_objects
 from oarlock.machine.snapshots.exact_slices import ExactSlices
-from oarlock.machine.snapshots.incremental import is_incremental
 from oarlock.machine.snapshots.initial import machines_in
 from oarlock.machine.snapshots.methods import LosesZones, SnapshotMethods
 from oarlock.machine.snapshots.reader import StateReader

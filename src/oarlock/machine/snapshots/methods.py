@@ -15,6 +15,7 @@ import msgspec
 
 from oarlock.caching import cached_property
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, UsageError
+from oarlock.machine.annotations import signature_of
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.encoding.codec import Codec, with_text_dates
 from oarlock.machine.encoding.details import details_of, with_details
@@ -22,6 +23,7 @@ from oarlock.machine.encoding.equality import is_equal
 from oarlock.machine.encoding.graph import (
     caches_of,
 )
+from oarlock.machine.encoding.incremental import is_incremental, own_attributes
 from oarlock.machine.encoding.pydantic_models import Incomplete, encode_value, fields_of, from_fields
 from oarlock.machine.encoding.renames import has_renamed_keys, rename_to_stored_keys
 from oarlock.machine.encoding.round_trip import (
@@ -43,14 +45,12 @@ from oarlock.machine.snapshots.derived import DerivedPair, OwnPair
 from oarlock.machine.snapshots.format import (
     ANY_VALUE,
 )
-from oarlock.machine.snapshots.incremental import is_incremental, own_attributes
 from oarlock.machine.snapshots.initial import InitialState, machines_in, run_hooks
 from oarlock.machine.snapshots.stand_ins import Endless, Trial
 from oarlock.machine.snapshots.state_capture import (
     Drop,
 )
 from oarlock.machine.snapshots.state_sums import columns_of
-from oarlock.machine.values.annotations import signature_of
 from oarlock.machine.values.gate import ENCODE_ERRORS
 from oarlock.machine.values.generics import hints_of
 from oarlock.machine.versions import VersionDeclaration, declared_by

@@ -13,11 +13,11 @@ from typing import Any
 from oarlock.machine.encoding.details import Details, Sharing, details_of, with_details
 from oarlock.machine.encoding.former_names import by_former_names
 from oarlock.machine.encoding.graph import Comparison, attributes, has_identity, layout
+from oarlock.machine.encoding.incremental import is_incremental, own_attributes
 from oarlock.machine.encoding.scalar_classes import Scalars
 from oarlock.machine.snapshots import verification
 from oarlock.machine.snapshots.census import Indivisible
 from oarlock.machine.snapshots.exact_slices import ExactSlices
-from oarlock.machine.snapshots.incremental import is_incremental, own_attributes
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.shells import Path, Shell, at
 

@@ -11,10 +11,10 @@ import msgspec
 
 from oarlock.machine.encoding.encoded import array_header, map_header
 from oarlock.machine.encoding.graph import Comparison
+from oarlock.machine.encoding.incremental import FrozenState
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.scalar_classes import Scalars
 from oarlock.machine.ports import CaptureFailed
-from oarlock.machine.snapshots.incremental import FrozenState
 from oarlock.machine.snapshots.sliced_state import SlicedState
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
 

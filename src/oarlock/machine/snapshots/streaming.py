@@ -25,12 +25,12 @@ from oarlock.machine.declare import hooks_of
 from oarlock.machine.encoding.encoded import header
 from oarlock.machine.encoding.former_names import by_former_names, current_name
 from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.incremental import is_incremental
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.parts import Parts
 from oarlock.machine.snapshots.cursor import Cursor
 from oarlock.machine.snapshots.format import SnapshotContent
-from oarlock.machine.snapshots.incremental import is_incremental
 from oarlock.machine.snapshots.initial import machines_in
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.slice_decoder import NeedsOnePiece, Route, SliceDecoder

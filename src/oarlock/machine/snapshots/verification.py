@@ -15,9 +15,9 @@ from typing import Any
 
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.graph import RETURNS, Comparison, Difference, attributes, caches_of
+from oarlock.machine.encoding.incremental import own_attributes
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.unordered_checksum import unordered
-from oarlock.machine.snapshots.incremental import own_attributes
 
 
 def distortion(stored: Any, restored: Any, found: Iterable[Difference]) -> str:

@@ -2,7 +2,7 @@
 
 The result of `snapshot` is encoded on the event loop, and is immediately decoded again for verification. A
 worker thread would not help, because the encoder does not release the GIL. Only the built-in collections are
-encoded in a worker thread, a small batch of items at a time (`oarlock.machine.snapshots.incremental`).
+encoded in a worker thread, a small batch of items at a time (`oarlock.machine.encoding.incremental`).
 Encoding in batches produces the same bytes as encoding all at once. So does a capture of a large state in
 steps: see `oarlock.machine.snapshots.large_states`.
 """
@@ -23,6 +23,7 @@ from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.encoding.details import Details, details_of, with_details
 from oarlock.machine.encoding.encoded import array_header, map_header
+from oarlock.machine.encoding.exactness import Exactness, Proof
 from oarlock.machine.encoding.former_names import former_names
 from oarlock.machine.encoding.graph import (
     LEAF,
@@ -33,6 +34,7 @@ from oarlock.machine.encoding.graph import (
     attributes,
     layout,
 )
+from oarlock.machine.encoding.incremental import FrozenState, freeze
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.renames import rename_to_stored_keys
 from oarlock.machine.encoding.scalar_classes import Scalars
@@ -48,7 +50,6 @@ from oarlock.machine.snapshots.format import (
     LEVEL_FORMATS,
     VERSIONED_FORMAT,
 )
-from oarlock.machine.snapshots.incremental import FrozenState, freeze
 from oarlock.machine.snapshots.large_states import in_slices
 from oarlock.machine.snapshots.methods import VALUES_MAX
 from oarlock.machine.snapshots.reader import StateReader
@@ -65,7 +66,6 @@ from oarlock.machine.snapshots.state_capture import (
     joined,
 )
 from oarlock.machine.snapshots.state_sums import BYTES, StateSums, columns_of
-from oarlock.machine.values.exactness import Exactness, Proof
 
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
 """Size limits of the batches in which a large collection is encoded.

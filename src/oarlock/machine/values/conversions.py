@@ -20,10 +20,10 @@ from oarlock.machine.encoding.graph import LEAF, OBJECT, Comparison, Difference,
 from oarlock.machine.encoding.pydantic_models import encode_value, is_model
 from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.records import Style, style_of
+from oarlock.machine.encoding.rows import plain_row
 from oarlock.machine.encoding.table_models import is_relationship, is_sqlmodel
 from oarlock.machine.encoding.tags import SEQUENCES, Tagger, alternative_for, is_encodable
 from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
-from oarlock.machine.values.rows import plain_row
 
 _ANY = tree_of(Any)
 _ABSENT = object()

@@ -19,8 +19,8 @@ from oarlock.machine.encoding.atoms import FLOAT_INTEGER_MAX
 from oarlock.machine.encoding.records import Style
 from oarlock.machine.encoding.renames import has_renames
 from oarlock.machine.encoding.round_trip import is_plain
+from oarlock.machine.encoding.rows import plain_class
 from oarlock.machine.encoding.type_tree import Kind, Tree
-from oarlock.machine.values.rows import plain_class
 
 Test = Callable[[Any], bool]
 _SCALARS = (type(None), bool, int, str, bytes)

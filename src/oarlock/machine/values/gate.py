@@ -3,7 +3,7 @@
 Arguments, results, the items of batteries and the values of named structures all pass a gate. It encodes the
 value, decodes it again, and compares both (`oarlock.machine.encoding.graph`). If they differ, and no rule of
 `oarlock.machine.values.conversions` explains that, the value is refused. Most values need no comparison,
-because `oarlock.machine.values.exactness` proves that they survive.
+because `oarlock.machine.encoding.exactness` proves that they survive.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.encoding.atoms import ATOMS, atoms_in
 from oarlock.machine.encoding.codec import Codec, with_text_dates
 from oarlock.machine.encoding.details import Details, details_of, with_details
+from oarlock.machine.encoding.exactness import Exactness, encode_exact
 from oarlock.machine.encoding.graph import Comparison, is_plainly_equal
 from oarlock.machine.encoding.pydantic_models import Incomplete, encode_value
 from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.round_trip import may_lose_zones
+from oarlock.machine.encoding.rows import plain_class
 from oarlock.machine.encoding.tags import UnknownClass
 from oarlock.machine.encoding.type_tree import Tree, with_subclasses
 from oarlock.machine.encoding.warnings import has_warned, warn_once
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.values.constraints import constraints_test, has_only_instances, has_validators
 from oarlock.machine.values.conversions import Change, Conversions, Place, TimeChange
-from oarlock.machine.values.exactness import Exactness, encode_exact
 from oarlock.machine.values.exemptions import exemption_test
-from oarlock.machine.values.rows import plain_class
 
 ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""

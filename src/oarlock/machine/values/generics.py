@@ -7,9 +7,9 @@ from collections.abc import Callable
 from typing import Any
 
 from oarlock.errors import UsageError
+from oarlock.machine.annotations import TYPE_CHECKING_ADVICE
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.type_variables import bindings_of, substituted
-from oarlock.machine.values.annotations import TYPE_CHECKING_ADVICE
 
 
 class GenericMachine:

@@ -20,11 +20,11 @@ from msgspec import Raw
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.details import Details, with_details
+from oarlock.machine.encoding.model_types import load_exact
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.unordered_checksum import Defaults
 from oarlock.machine.evolution.placement import fits
 from oarlock.machine.values.gate import Passed
-from oarlock.machine.values.model_types import load_exact
 
 _KEPT_MAX, _KEPT_BYTES_MAX = 2048, 2048
 """The number of calls whose arguments wait to be applied, and the size of each."""

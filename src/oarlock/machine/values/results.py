@@ -22,17 +22,17 @@ from oarlock.machine.encoding.atoms import atoms_in
 from oarlock.machine.encoding.bounded_encoding import encode_within
 from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.details import Details, with_details
+from oarlock.machine.encoding.exactness import Exactness
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.round_trip import comparison_for, may_lose_zones, with_zones
+from oarlock.machine.encoding.rows import Row, plain_row
 from oarlock.machine.encoding.type_tree import Kind, tree_of
 from oarlock.machine.encoding.unordered_checksum import unordered
 from oarlock.machine.evolution.placement import placed
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.fingerprints import WithRenames
-from oarlock.machine.values.exactness import Exactness
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Passed, Rejected, reason
-from oarlock.machine.values.rows import Row, plain_row
 
 _WITH_DETAILS = b"\xc1"
 """A byte that MessagePack never uses. It precedes a result that has details."""

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from oarlock.machine import Capture, CaptureFailed, Command, InThread, Machine, TakesLong
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.execution.on_leader.entries import EXECUTED_PREFIX, FRAGMENT_PREFIX, decode_executed
+from oarlock.machine.backends.entries import EXECUTED_PREFIX, FRAGMENT_PREFIX, decode_executed
 from oarlock.machine.values.calls import Call
 from oarlock.runtime.abilities import Abilities
 

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from oarlock.errors import CommandFailed, IncompatibleCode, OarlockError, UsageError, WrongVersion
 from oarlock.machine import Command, Machine, StateMachine
+from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.declare import kind_of
-from oarlock.machine.execution.on_leader.entries import Diverged
 from oarlock.machine.values.calls import encode_call, encode_query
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster

@@ -14,8 +14,8 @@ import msgspec
 from oarlock.errors import OarlockError
 from oarlock.library.versions.logged_calls import executed_in
 from oarlock.machine import Command
+from oarlock.machine.backends.entries import FRAGMENT
 from oarlock.machine.built_in.sessions import MANAGEMENT
-from oarlock.machine.execution.on_leader.entries import FRAGMENT
 from oarlock.machine.values.calls import Call
 from oarlock.machine.versions import SWITCH
 from oarlock.sim.machine_tests.canonical_form import Canonical, differences, digest, show

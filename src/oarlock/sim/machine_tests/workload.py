@@ -22,11 +22,11 @@ from oarlock.library.versions.peer_table import PeerTable
 from oarlock.library.versions.rollout import Rollout
 from oarlock.machine import Capture, Command, Machine, StateMachine
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.backends.entries import Fault, Subject
 from oarlock.machine.built_in.sessions import encode_open
 from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.declare import kind_of
 from oarlock.machine.direct_calls import Transactional
-from oarlock.machine.execution.on_leader.entries import Fault, Subject
 from oarlock.machine.values.calls import encode_call, encode_in_session
 from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.runtime.runtime import Runtime

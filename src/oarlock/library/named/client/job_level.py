@@ -19,9 +19,9 @@ from oarlock.host.concurrency.relay import is_inline, relay
 from oarlock.library.access import Access
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
-from oarlock.machine.built_in.extensions import BUILT_IN
 from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.levels import RELEASES, Since
+from oarlock.machine.versions import BUILT_IN
 
 NAMED_LEVEL: int = Since.JOBS
 """The highest level that an operation of a named structure needs."""

@@ -21,8 +21,8 @@ from oarlock.library.named.state.rehearsal import Change
 from oarlock.machine import StateMachine, now
 from oarlock.machine.built_in.cleanup import running_cleanup
 from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
+from oarlock.machine.encoding.incremental import CopyOnWriteMachine, FrozenState, freeze
 from oarlock.machine.levels import Since
-from oarlock.machine.snapshots.incremental import CopyOnWriteMachine, FrozenState, freeze
 from oarlock.machine.topics import topics
 
 Arguments = TypeVarTuple("Arguments")

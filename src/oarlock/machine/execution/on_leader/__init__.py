@@ -1,7 +1,7 @@
 """On a database, only the leader runs a command, and the log carries its statements and its outcome.
 
 1. The leader runs commands and upgrades on the state after its whole log (`oarlock.runtime.sequencer`).
-2. An entry has the call, the statements that wrote, and the outcome (`entries`).
+2. An entry has the call, the statements that wrote, and the outcome (`oarlock.machine.backends.entries`).
 3. Applying runs the statements, without any condition (`applying`). Retries, expired sessions, versions and
    void calls are decided before a command runs (`executor`).
 4. Nobody sees a transaction before its entry is committed. The leader rolls it back, and applies the entry
@@ -9,5 +9,5 @@
 
 Raft's log matching then guarantees that every member runs the statements on the state from which they came.
 
-Reading order: `executor`, `entries`, `applying` (with the class `OnLeader`) and `signatures`.
+Reading order: `executor`, `applying` (with the class `OnLeader`) and `signatures`.
 """

@@ -10,10 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from oarlock.errors import Busy, RequestError, UsageError, with_code
 from oarlock.machine.backends.base import StatementLog
-from oarlock.machine.built_in.sessions import FAILED, VALUE, WRONG_RESULT, Outcome, checksum_of
-from oarlock.machine.built_in.tenure import runs_application
-from oarlock.machine.dispatcher import Dispatcher
-from oarlock.machine.execution.on_leader.entries import (
+from oarlock.machine.backends.entries import (
     EXECUTED_PREFIX,
     FRAGMENT_PREFIX,
     Executed,
@@ -22,6 +19,9 @@ from oarlock.machine.execution.on_leader.entries import (
     decode_executed,
     decode_fragment,
 )
+from oarlock.machine.built_in.sessions import FAILED, VALUE, WRONG_RESULT, Outcome, checksum_of
+from oarlock.machine.built_in.tenure import runs_application
+from oarlock.machine.dispatcher import Dispatcher
 from oarlock.machine.execution.on_leader.executor import Executor, number_in
 from oarlock.machine.execution.ports import Execution
 from oarlock.machine.ports import Command, InThread

@@ -12,7 +12,16 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, UsageError, WrongVersion
 from oarlock.machine.backends.base import Draft, StatementLog
-from oarlock.machine.built_in.extensions import BEGIN_EPOCH, BUILT_IN, ENABLE, LOCKS
+from oarlock.machine.backends.entries import (
+    Effects,
+    Executed,
+    Failed,
+    Fault,
+    Subject,
+    encode_executed,
+    encode_fragments,
+)
+from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, LOCKS
 from oarlock.machine.built_in.sessions import (
     CLOSE,
     FAILED,
@@ -26,19 +35,10 @@ from oarlock.machine.built_in.tenure import BEGIN_TENURE, runs_application
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.context import isolated
 from oarlock.machine.execution.causes import text_of
-from oarlock.machine.execution.on_leader.entries import (
-    Effects,
-    Executed,
-    Failed,
-    Fault,
-    Subject,
-    encode_executed,
-    encode_fragments,
-)
 from oarlock.machine.execution.on_leader.signatures import Signatures
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
-from oarlock.machine.versions import SWITCH, current_version
+from oarlock.machine.versions import BUILT_IN, SWITCH, current_version
 
 if TYPE_CHECKING:
     from oarlock.machine.adapter import MachineAdapter

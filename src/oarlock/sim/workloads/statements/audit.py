@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from oarlock.machine.execution.on_leader.entries import EXECUTED_PREFIX, Executed, Subject, decode_executed
+from oarlock.machine.backends.entries import EXECUTED_PREFIX, Executed, Subject, decode_executed
 from oarlock.machine.values.calls import decode_call
 from oarlock.sim.checks.history import Call, LoggedOperation, find_reversed
 from oarlock.sim.workloads.statements.ledgers import REFUSAL, Receipt

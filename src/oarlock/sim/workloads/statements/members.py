@@ -20,7 +20,7 @@ import msgspec
 from oarlock.errors import CommandFailed, IncompatibleCode, UsageError
 from oarlock.library.versions.features import Features
 from oarlock.machine import Command, Machine, StateMachine
-from oarlock.machine.execution.on_leader.entries import (
+from oarlock.machine.backends.entries import (
     EXECUTED_PREFIX,
     FRAGMENT_PREFIX,
     Subject,

@@ -17,10 +17,10 @@ from oarlock.machine.clock import running_extensions
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.copying import deep_copy
 from oarlock.machine.encoding.details import Details, details_of, with_details
+from oarlock.machine.encoding.exactness import Exactness
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.type_tree import Kind, tree_of
 from oarlock.machine.levels import Since
-from oarlock.machine.values.exactness import Exactness
 
 T = TypeVar("T")
 

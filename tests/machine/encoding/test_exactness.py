@@ -21,19 +21,18 @@ import pytest
 from oarlock import StateMachine, UsageError, command
 from oarlock.batteries import List
 from oarlock.library.named.client.values import Values
-from oarlock.machine.encoding import graph, unordered_checksum
+from oarlock.machine.encoding import exactness, graph, model_types, unordered_checksum
+from oarlock.machine.encoding.exactness import Exactness, Proof
 from oarlock.machine.encoding.graph import OBJECT, attributes, layout
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.warnings import has_warned
 from oarlock.machine.levels import LEVEL
+from oarlock.machine.loans import with_loans
 from oarlock.machine.snapshots import writer
 from oarlock.machine.snapshots.census import Slicing
 from oarlock.machine.snapshots.slice_check import SliceCheck
-from oarlock.machine.values import exactness, model_types
 from oarlock.machine.values.calls import MethodSignature, decode_call
-from oarlock.machine.values.exactness import Exactness, Proof
 from oarlock.machine.values.gate import Boundary, Gate
-from oarlock.machine.values.loans import with_loans
 from oarlock.machine.values.results import Results
 from tests.machine.snapshots.test_slices import NEVER, filled, member, restored, snapshot, sums
 from tests.machine.values import orders

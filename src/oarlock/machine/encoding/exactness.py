@@ -33,12 +33,12 @@ from oarlock.machine.encoding.atoms import ATOMS, FLOAT_INTEGER_MAX
 from oarlock.machine.encoding.columns import ROWS_MIN
 from oarlock.machine.encoding.details import Details, add_keys, unset_fields, zone_of
 from oarlock.machine.encoding.graph import OBJECT, attributes, caches_of, layout
+from oarlock.machine.encoding.model_types import dump_exact, load_exact, model_type
 from oarlock.machine.encoding.records import Style
 from oarlock.machine.encoding.renames import has_renames
+from oarlock.machine.encoding.rows import plain_class
 from oarlock.machine.encoding.tags import TAG
 from oarlock.machine.encoding.type_tree import Kind, Tree
-from oarlock.machine.values.model_types import dump_exact, load_exact, model_type
-from oarlock.machine.values.rows import plain_class
 
 _LOSSLESS = (NoneType, bool, int, str, bytes, UUID, date, timedelta)
 _UNTYPED_DEPTH_MAX = 12

@@ -1,0 +1,32 @@
+"""The instructions of a function, in the same form on every supported Python."""
+
+from __future__ import annotations
+
+import dis
+from functools import lru_cache
+from types import CodeType
+
+_FILLERS = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "KW_NAMES", "TO_BOOL")
+
+
+@lru_cache(maxsize=4096)
+def steps_of(code: CodeType) -> list[dis.Instruction]:
+    """Return the instructions that have an effect."""
+    steps = [each for each in dis.get_instructions(code) if each.opname not in _FILLERS]
+    return [half for each in steps for half in _halves_of(each)]
+
+
+def _halves_of(step: dis.Instruction) -> list[dis.Instruction]:
+    """Split an instruction of Python 3.13 that loads or stores two variables."""
+    if step.opname.count("_FAST") < 2:
+        return [step]
+    kinds = [f"{each}_FAST" for each in step.opname.split("_") if each in ("LOAD", "STORE")]
+    return [
+        step._replace(opname=kind, opcode=dis.opmap[kind], argval=name)
+        for kind, name in zip(kinds, step.argval, strict=True)
+    ]
+
+
+def stored_attributes(code: CodeType) -> list[str]:
+    """Return the attributes that a function assigns, on any object."""
+    return [step.argval for step in steps_of(code) if step.opname == "STORE_ATTR"]
