@@ -261,7 +261,7 @@ async def test_a_switch_copies_nothing_and_the_leader_has_the_build_in_force(clu
     receipts.append(await old.submit(Till.pay))
     assert (receipts[1][0], receipts[-1][0]) == ("1", "2")
     assert await old.query(Till.receipts) == receipts
-    await until(lambda: old.machine.receipts() == receipts)
+    await until(lambda: old._adapter.backend.read(old.machine.receipts) == receipts)
     with pytest.raises(oarlock.Busy, match="stands by"):
         old.peek(Till.receipts)
     assert not any(runtime_of(each).raft.snapshots.newest for each in (old, *others))
@@ -291,7 +291,7 @@ async def test_a_member_whose_statement_differs_is_quarantined_and_repaired(
     await wrong.submit(Till.pay)
     wrong._adapter.backend.store.copy.writer.run("delete from audit")
     await leader.submit(Till.pay)
-    await until(lambda: wrong.machine.receipts() == runs)
+    await until(lambda: wrong._adapter.backend.read(wrong.machine.receipts) == runs)
     assert len([*tmp_path.glob("*/contradicted/*.backup")]) == 1
 
 
@@ -310,7 +310,7 @@ async def test_an_existing_cluster_moves_by_upgrade_once_its_checksums_agree(
     leader._adapter.backend.store.copy.writer.run("update accounts set cents = 7 where name = 'eve'")
     await follower.submit(Bank.transfer, "ann", "bob", 1)
     await follower.upgrade()
-    assert (follower.status().machine.level, leader.machine.balances()["eve"]) == (Since.STATEMENTS, 1000)
+    assert (follower.status().machine.level, leader.peek(Bank.balances)["eve"]) == (Since.STATEMENTS, 1000)
     await follower.submit(Till.sql, "update audit set note = random()")
     await until_started(replicas)
     assert await follower.query(Till.receipts) == await leader.query(Till.receipts)
