@@ -23,7 +23,7 @@ from oarlock.library.versions.code_walk import (
     walk,
 )
 from tests.library.versions.test_code_identity import code_of
-from tests.older_release import RELEASE_0_8, environment_of
+from tests.older_release import RELEASE_0_10, environment_of
 from tests.polling import PATIENCE
 
 ROOTS = 70
@@ -120,12 +120,8 @@ def rounded(value, *, digits=2): return round(value, digits) if value in {0.1, 0
 PROGRAM = """
 import dataclasses, oarlock, tariffs
 from oarlock.machine.adapter import MachineAdapter
-try:
-    from oarlock.library.builds.identity import identify_build
-    from oarlock.library.versions import code_identity
-except ImportError:  # in 0.8
-    from oarlock.library.consistency.build_identity import identify_build
-    from oarlock.library.consistency import code_identity
+from oarlock.library.builds.identity import identify_build
+from oarlock.library.versions import code_identity
 
 @dataclasses.dataclass
 class Line:
@@ -166,7 +162,7 @@ for machine in Till(), Books():
 
 
 @pytest.mark.peers
-def test_the_checksums_are_those_of_an_earlier_release_also_with_a_library_in_a_folder(
+def test_the_checksums_are_those_of_the_previous_release_also_with_a_library_in_a_folder(
     tmp_path, tmp_path_factory
 ):
     (tmp_path / "tariffs.py").write_text(LIBRARY)
@@ -181,4 +177,4 @@ def test_the_checksums_are_those_of_an_earlier_release_also_with_a_library_in_a_
     today = checksums({})
     assert "'sell'" in today[0]
     assert "'price'" in today[-2]
-    assert today == checksums(environment_of(RELEASE_0_8, tmp_path_factory))
+    assert today == checksums(environment_of(RELEASE_0_10, tmp_path_factory))

@@ -19,7 +19,6 @@ import msgspec
 from oarlock.batteries import Counter, Dict, Parts, PriorityQueue, Set
 from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import Command, StateMachine, command
-from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.clock import QueryClock
 
 try:
@@ -28,9 +27,12 @@ except ImportError:  # 0.3
     from oarlock.library.named.structures import Structures
 
 try:
+    from oarlock.machine.adapter import MachineAdapter
     from oarlock.machine.values.calls import decode_call
 except ImportError:  # This program also runs with the source of 0.3.
     from oarlock.machine.calls import decode_call
+
+    from oarlock.machine import MachineAdapter
 
 Call = tuple[Any, ...]
 KEYS = [letter * (1 + place % 3) for place, letter in enumerate("abcdefghijklmnop")]
