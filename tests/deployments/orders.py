@@ -34,8 +34,6 @@ class Orders(oarlock.StateMachine, caches=["ledger"]):
 def main(directory: str, url: str, currency: str, item: str, end: str) -> None:
     options = {"initial_cluster": {"a": url}, "request_timeout": 60, "election_timeout": 0.25}
     with Replica(Orders(currency), name="a", data_dir=directory, **options) as replica:
-        if end == "upgrade":
-            replica.upgrade()
         if end == "replay":
             replica.machine.unstorable = object()  # A snapshot fails, so the next start replays the order.
         replica.submit(Orders.order, item)

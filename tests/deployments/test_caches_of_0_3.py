@@ -35,5 +35,5 @@ def test_orders_in_the_snapshot_and_in_the_log_survive_and_the_setting_stays_sta
         url = f"http://{HOST}:{ports.take()}"
         assert run(old, "EUR", "oar", "stop") == "EUR oar"
         assert run(old, "EUR", "boat", "replay") == "EUR oar"  # The order has gone to the cache's own list.
-        assert run({}, "EUR", "sail", "upgrade") == "EUR oar boat sail"
+        assert run({}, "EUR", "sail", "stop") == "EUR oar boat sail"
         assert run({}, "NOK", "mast", "stop") == "EUR oar boat sail mast"

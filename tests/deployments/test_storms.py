@@ -245,7 +245,7 @@ PLANTED = [
     Mutation(
         "member_added_during_the_switch",
         "the members are looked up again after a change",
-        Rollout._announced,
+        Rollout.announced,
         "in self._runtime.configuration.ids",
         "in self._runtime.configuration.ids "
         "if member in vars(self).setdefault('first', self._runtime.configuration.ids)",

@@ -1,7 +1,8 @@
-"""A ready member that has run 0.3 gets the new commands only when its operator says so."""
+"""A ready member that has run 0.3 has all commands with this release, for programs and for people."""
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -12,7 +13,7 @@ import pytest
 
 import oarlock.sync
 from oarlock.library.named.state.kinds import ITEM_BYTES
-from tests.older_release import RELEASE_0_3, RELEASE_0_4, environment_of
+from tests.older_release import RELEASE_0_3, environment_of
 from tests.polling import PATIENCE
 from tests.ready.test_member import ADMIN, CLIENT, MEMBER, Host, host  # noqa: F401
 
@@ -49,43 +50,27 @@ def run_client(release: dict[str, str]) -> str:
 
 
 @pytest.mark.peers
-def test_new_commands_wait_for_the_upgrade_that_their_error_names(
+def test_all_commands_work_on_the_data_of_0_3(
     host: Host,  # noqa: F811
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    oldest, old = (environment_of(each, tmp_path_factory) for each in (RELEASE_0_3, RELEASE_0_4))
-
-    def transact(cluster: oarlock.sync.Cluster) -> None:
-        with cluster.transaction() as tx:
-            tx.on(cluster.dict("texts", str)).set("new", "y")
-
-    def check_refusals(cluster: oarlock.sync.Cluster) -> None:
-        texts = cluster.dict("texts", str)
-        for call in (
-            lambda: transact(cluster),
-            lambda: texts.add("a", "x"),
-            lambda: texts.expire("old", 1),
-            lambda: texts.set("old", "x", keep_ttl=True),
-            lambda: texts.budget(1),
-        ):
-            with pytest.raises(oarlock.WrongVersion, match=r"`oarlock replica upgrade --config admin\.toml`"):
-                call()
+    def cli(line: str, code: int = 0) -> str:
+        return host.cli(f"replica {line} --config {ADMIN} --timeout {PATIENCE}", code)
 
     host.init()
-    with running(oldest):
-        assert run_client(oldest) == f"1 {{'old': 'x'}} {ITEM_BYTES + 1}"
-        assert "upgrade the members to 0.4 first" in host.cli(f"replica list --config {CLIENT}", 2)
+    with running(old := environment_of(RELEASE_0_3, tmp_path_factory)):
+        assert run_client(old) == f"1 {{'old': 'x'}} {ITEM_BYTES + 1}"
     with serving(TODAY) as cluster:
-        check_refusals(cluster)
-        assert "replica upgrade" in host.cli(f"replica call budget texts dict 1 --config {CLIENT}", 1)
-        assert list(cluster.dict("texts", str).scan()) == [("old", "x")]
-        host.cli(f"replica snapshot {MEMBER.with_suffix('.data')}")
-    with serving(old):
-        assert run_client(oldest) == f"2 {{'old': 'x'}} {ITEM_BYTES + 1}"
-    with serving(TODAY) as cluster:
-        assert "admin.toml" in host.cli(f"replica upgrade --config {CLIENT}", 2)
-        assert "0.8 are enabled" in host.cli(f"replica upgrade --config {ADMIN}")
-        transact(cluster)
+        texts = cluster.dict("texts", str)
+        with cluster.transaction() as tx:
+            tx.on(texts).set("new", "y", ttl=3600)
+        cli("set texts new z")
+        assert texts.ttl("new")
+        assert json.loads(cli("get texts")) == texts.copy() == {"old": "x", "new": "z"}
+        assert cluster.queue("mail", int).put(1)
+
+        # The size of a key is now counted in bytes.
         cluster.counter("hits").budget(1)
-        assert run_client(oldest) == f"3 {{'old': 'x', 'new': 'y'}} {ITEM_BYTES + 2}"
-        assert f"| {ITEM_BYTES + 2} | 1 " in " ".join(host.cli(f"replica list --config {CLIENT}").split())
+        assert run_client(TODAY) == f"2 {{'old': 'x', 'new': 'z'}} {ITEM_BYTES + 2}"
+        assert "admin.toml" in host.cli(f"replica upgrade --config {CLIENT}", 2)
+        assert host.cli(f"replica upgrade --config {ADMIN}").strip() == "The cluster is at version 1."

@@ -8,7 +8,7 @@ import pytest
 
 import oarlock
 from oarlock.library.member import snapshot_timing
-from oarlock.library.versions.features import Features
+from oarlock.library.versions import features
 from oarlock.machine.levels import Since
 from tests.polling import until
 from tests.sqlite.cluster import Cluster
@@ -90,11 +90,11 @@ async def test_another_python_copies_nothing(
 async def test_in_a_cluster_from_0_7_it_gets_statements_but_no_calls(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: Any, is_converted: bool
 ) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr(Features, "_common_level", lambda self: Since.BUILDS)
-        replicas = await cluster.start_three(Shop)
-        await replicas[0].submit(Shop.order)
+    monkeypatch.setattr(features, "LEVEL", Since.BUILDS)
+    replicas = await cluster.start_three(Shop)
+    await replicas[0].submit(Shop.order)
     if is_converted:
+        monkeypatch.setattr(features, "LEVEL", Since.STATEMENTS)
         await replicas[0].upgrade()
     await leave_first_behind(replicas)
     caplog.clear()
@@ -106,7 +106,7 @@ async def test_calls_from_before_the_statements_stay_withheld(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(Features, "_common_level", lambda self: Since.BUILDS)
+        patch.setattr(features, "LEVEL", Since.BUILDS)
         replica = await cluster.start(Shop)
         await replica.submit(Shop.order)
     last_call = replica._adapter.last_run["order"]

@@ -44,8 +44,13 @@ async def test_a_member_that_is_recovered_before_its_first_entry_logs_its_schema
 async def test_an_upgrade_right_after_the_first_start_waits_for_the_schema(
     cluster: Cluster, cls: Any, version: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    announced = asyncio.Event()
-    monkeypatch.setattr(Features, "_await_announcements", lambda *_: announced.wait())
+    announced, log_level = asyncio.Event(), Features._log_level
+
+    async def log_level_later(features: Features) -> None:
+        await announced.wait()
+        await log_level(features)
+
+    monkeypatch.setattr(Features, "_log_level", log_level_later)
     replica = await cluster.start(cls)
     upgrading = asyncio.ensure_future(replica.upgrade())
     await asyncio.wait([upgrading], timeout=0.3)

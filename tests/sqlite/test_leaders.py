@@ -14,6 +14,7 @@ import pytest
 import oarlock
 from oarlock.library import exactly_once
 from oarlock.library.member import snapshot_timing
+from oarlock.library.versions import features
 from oarlock.library.versions.features import Features
 from oarlock.machine.execution.on_leader import executor
 from oarlock.machine.levels import Since
@@ -296,21 +297,25 @@ async def test_a_member_whose_statement_differs_is_quarantined_and_repaired(
 
 
 @pytest.mark.parametrize("build", [None, "one"])
-async def test_an_existing_cluster_moves_by_upgrade_once_its_checksums_agree(
+async def test_an_existing_cluster_converts_by_itself_once_all_are_up_with_equal_checksums(
     cluster: Cluster, build: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr(Features, "_common_level", lambda self: Since.BUILDS)
-        replicas = await cluster.start_three(Till, build=build)
-        await replicas[0].submit(Bank.transfer, "ann", "bob", 1)
-    leader, follower, _ = await by_role(replicas)
-    with pytest.raises(oarlock.CommandFailed, match="call `upgrade"):
+    monkeypatch.setattr(features, "LEVEL", Since.BUILDS)
+    replicas = await cluster.start_three(Till, build=build, auto_upgrade=False)
+    await replicas[0].submit(Bank.transfer, "ann", "bob", 1)
+    leader, follower, absent = await by_role(replicas)
+    await absent.close()
+    await until(lambda: all(0 in each.status().machine.members.values() for each in (leader, follower)))
+    monkeypatch.setattr(features, "LEVEL", Since.STATEMENTS)
+    await follower.upgrade()
+    with pytest.raises(oarlock.CommandFailed, match="still runs each command on every member"):
         await follower.submit(Till.sql, "update audit set note = random()")
-    assert "call `upgrade()`" in "".join(follower.status().machine.warnings)
+    assert "It converts by itself" in "".join(follower.status().machine.warnings)
     leader._adapter.backend.store.copy.writer.run("update accounts set cents = 7 where name = 'eve'")
     await follower.submit(Bank.transfer, "ann", "bob", 1)
-    await follower.upgrade()
-    assert (follower.status().machine.level, leader.peek(Bank.balances)["eve"]) == (Since.STATEMENTS, 1000)
+    replicas = [leader, follower, await cluster.start(Till, absent.name, "abc", build=build)]
+    await until(lambda: follower.status().machine.level == Since.STATEMENTS)
+    assert leader.peek(Bank.balances)["eve"] == 1000
     await follower.submit(Till.sql, "update audit set note = random()")
     await until_started(replicas)
     assert await follower.query(Till.receipts) == await leader.query(Till.receipts)
@@ -326,15 +331,18 @@ async def test_a_new_cluster_logs_its_schema_and_its_upgrades_before_any_call(
         def seed(self) -> None:
             self.pay()
 
-    async def await_announcements(features: Features, are_needed: Any) -> None:
+    log_level = Features._log_level
+
+    async def log_level_later(features: Features) -> None:
         """Let the leader find the version due before any member has logged the level."""
         await until(lambda: features._rollout._common_version() == 2)
         if features._runtime.raft.leading is not None:
             await features._rollout._lead()
             may_end.set()
         await until(may_end.is_set)
+        await log_level(features)
 
-    monkeypatch.setattr(Features, "_await_announcements", await_announcements)
+    monkeypatch.setattr(Features, "_log_level", log_level_later)
     replicas = [await cluster.start(Seeded, name, "abc") for name in "abc"]
     first, *others = await asyncio.gather(*(each.query(Till.receipts) for each in replicas))
     assert (len(first), others) == (2, [first, first])

@@ -19,7 +19,7 @@ from oarlock.cli.replica.past import MemberPast
 from oarlock.library.backup_file import write_backup
 from oarlock.library.member import snapshot_timing
 from oarlock.library.past import repeated_calls
-from oarlock.library.versions.features import Features
+from oarlock.library.versions import features
 from oarlock.machine.levels import Since
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.storage import RealFiles
@@ -286,7 +286,7 @@ async def test_the_members_own_code_never_fails(
 async def test_an_upgrade_without_statements_needs_its_class(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Features, "_common_level", lambda self: Since.BUILDS)
+    monkeypatch.setattr(features, "LEVEL", Since.BUILDS)
     replica = await cluster.start(IndexedBank)
     await replica.submit(Bank.transfer, "ann", "bob", 1)
     index = replica.status().applied_index

@@ -517,7 +517,7 @@ async def test_initial_rows_stay_provisional_through_a_stop(
         schema = "create table seeds (text); insert into seeds values (hex(randomblob(8)))"
 
     with monkeypatch.context() as founding:
-        founding.setattr("oarlock.library.versions.features.Features._common_level", lambda _: 0)
+        founding.setattr("oarlock.library.versions.rollout.LEVEL", 0)  # No member announces its level.
         for _ in range(2):
             replicas = [await cluster.start(Seeded, each, "abc") for each in "abc"]
             for each in replicas:

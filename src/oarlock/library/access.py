@@ -21,7 +21,6 @@ from oarlock.host.concurrency.cleanups import shielded
 from oarlock.library.applied_commands import CommandBatch
 from oarlock.library.changes import StateChange
 from oarlock.machine.built_in.extensions import Extensions
-from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.commands import BoundCommand
 from oarlock.machine.values.calls import MethodSignature
 from oarlock.raft import Configuration, NodeId
@@ -83,9 +82,7 @@ class Commands(Protocol):
 
 
 class Queries(Protocol):
-    """Has the built-in queries, and decodes results: a member's `Methods`, or a client's `Interface`."""
-
-    facts: Facts
+    """Decodes results: a member's `Methods`, or a client's `Interface`."""
 
     def decoder(self, name: str) -> Callable[[bytes], Any]: ...
 

@@ -149,9 +149,6 @@ class ClusterHandle(Requests[M]):
         With ``auto_upgrade=True``, the cluster does that by itself. After the upgrade, members with an older
         version of the state machine refuse to start.
 
-        The call also enables the features of this release of Oarlock. That cannot be undone: members of an
-        earlier release can then no longer run in the cluster.
-
         Raises:
             WrongVersion: A member does not have that version, or is down. The message names it.
             RequestTimeout, Stopped: See `submit`.

@@ -14,7 +14,6 @@ from oarlock.errors import DECODE_ERRORS, UsageError, with_code
 from oarlock.library.results import Draft, draft_of, is_small_atom
 from oarlock.machine import StateMachine
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.encoding.codec import Codec
 from oarlock.machine.encoding.pydantic_models import encode_value, from_fields
@@ -65,8 +64,7 @@ class Methods:
         self.machines = {name: each for name, each in adapter.commands.machines.items() if name != BUILT_IN}
         self._label = adapter.commands.label
         self._by_name: dict[str, _Method] = {}
-        self.facts = Facts(adapter.extensions)
-        for prefix, each in (*self.machines.items(), (BUILT_IN, self.facts)):
+        for prefix, each in self.machines.items():
             for function in (*queries_of(type(each)), *commands_of(type(each)).values()):
                 spec = spec_of(function, each)
                 for name in (spec.name, *spec.former_names):

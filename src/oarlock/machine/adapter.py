@@ -109,9 +109,7 @@ class MachineAdapter:
         self.last_run: dict[str, int] = {}
         self.replaced_at = self.changed_at = 0
         self.added: frozenset[str] = frozenset()
-        self.commands = CommandTable(
-            self.machine, parts, type(backend.machine).__name__, backend.lowest_level
-        )
+        self.commands = CommandTable(self.machine, parts, type(backend.machine).__name__)
         self.extensions = self.commands.extensions
         self.extensions.on_epoch = self._end_sessions
         self.on_change: Callable[[str, Sequence[Any]], None] | None = None
@@ -175,7 +173,7 @@ class MachineAdapter:
 
     def ask(self, query: Callable[[], T]) -> T:
         """Run a query in its caller's context, where `machine_version` returns the cluster's version."""
-        # compat-level: 2, at which commands have no fixed decimal context either
+        # compat-data: 0.3, in which commands have no fixed decimal context either
         if self.extensions.level < Since.FIXED_CONTEXT:
             return with_version(self.cluster_version, query)
         return cast("T", self.context.ask(with_version, self.cluster_version, query))

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.extensions import NotEnabled
-from oarlock.machine.levels import RELEASES
 from oarlock.machine.ports import Capture, CaptureFailed
+from oarlock.machine.snapshots.advice import NEEDS_UPGRADE
 from oarlock.machine.snapshots.census import Stepwise, finish
 from oarlock.machine.snapshots.state_sums import Checkable
 from oarlock.machine.versions import with_version
@@ -63,12 +63,8 @@ class Captures:
     def _check_snapshots_enabled(self) -> None:
         adapter = self._adapter
         if adapter.can_snapshot and not adapter.snapshots_enabled:
-            level = adapter.backend.snapshot_level
-            raise CaptureFailed(
-                f"Oarlock {RELEASES[level - 1]} cannot read a snapshot of {adapter.commands.label}, which "
-                "has no `restore`: once all members run this release, call `upgrade()` or run "
-                "`oarlock replica upgrade`"
-            ) from NotEnabled("derived snapshots", level)
+            problem = f"{adapter.commands.label} has no `restore` for its state. {NEEDS_UPGRADE}"
+            raise CaptureFailed(problem) from NotEnabled(problem)
 
     def _steps(self, steps: Stepwise[T]) -> Stepwise[T]:
         with closing(steps):

@@ -20,7 +20,7 @@ from oarlock.machine.declare import StateMachine, commands_of, level_of, queries
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.evolution.other_versions import OtherVersions
-from oarlock.machine.levels import LEVEL, RELEASES, Since
+from oarlock.machine.levels import RELEASES
 from oarlock.machine.parts import OriginalParts, Parts, annotated_parts
 from oarlock.machine.values.calls import (
     DEPTH_MAX,
@@ -54,7 +54,6 @@ class CommandTable:
         by_name: The commands, under their current and former names.
         machines: The state machine, its parts and the built-in ones, by the prefix of their commands.
         extensions: The built-in lock and TTL state, whose commands are also in the table.
-        lowest_level: The feature level at which Oarlock 0.2 can apply the log: 0 for a `Machine`.
         upgrades: The state migration methods, each with its target version.
         original_parts: Notices a part that a method has replaced; None if there are no parts.
 
@@ -62,14 +61,11 @@ class CommandTable:
         UsageError: The declarations contradict each other, or a parameter cannot be stored.
     """
 
-    def __init__(
-        self, machine: StateMachine, parts: Mapping[str, StateMachine], label: str, lowest_level: int
-    ) -> None:
+    def __init__(self, machine: StateMachine, parts: Mapping[str, StateMachine], label: str) -> None:
         self.label = label
         self.declared = declared_by(type(machine))
         self.by_name: dict[str, BoundCommand] = {}
         self.queries: dict[str, MethodSignature] = {}
-        self.lowest_level = lowest_level
         self.upgrades: list[tuple[int, Callable[[], Any]]] = []
         self.machines: dict[str, StateMachine] = {}
         self.original_parts = OriginalParts(machine) if parts else None
@@ -171,8 +167,8 @@ class CommandTable:
             self.original_parts.check(name)
         is_final = is_checked and _is_final(call, spec)
         arguments = None if is_final else self._checked_arguments(name, call, len(data), spec)
-        if self.extensions.level < LEVEL:
-            self._check_level(name)
+        if (level := self._levels.get(name, 0)) > self.extensions.level:
+            raise NotEnabled(f"{name} needs the features of Oarlock {RELEASES[level]}, which are not enabled")
         if call.defaults is not None and not is_final:
             self.check_fields(call, spec, version)
         if (needed := spec.since[len(call.arguments)]) > version:
@@ -194,44 +190,13 @@ class CommandTable:
             return None
         arguments = spec.arguments_of(call)
         if spec.has_tags(call):
-            self._check_tags(call, spec)
-        if call.details:
-            self._check_details(call, spec)
+            spec.check_tags(call)
         return arguments
-
-    def _check_level(self, name: str) -> None:  # compat-level: 2
-        level = self.extensions.level
-        if level < Since.NESTED_PARTS and name.count(".") > 1:
-            raise NotEnabled(
-                f"{name} is a command of a part of a part, which Oarlock 0.2 cannot apply", Since.NESTED_PARTS
-            )
-        if max(level, self.lowest_level) < Since.BUILT_INS and name.startswith(BUILT_IN):
-            raise NotEnabled("in Oarlock 0.2, a Machine has no locks", Since.LOCKS_FOR_MACHINES)
-        if level < (needed := self._levels.get(name, 0)):
-            raise NotEnabled(f"{name} needs the features of Oarlock {RELEASES[needed]}", needed, waits=True)
 
     def _encode_adopted(self, adopted: Call, call: Call, spec: MethodSignature) -> bytes:
         if adopted.tagged:
-            self._check_tags(adopted, spec)
+            spec.check_tags(adopted)
         return encode_decoded(msgspec.structs.replace(adopted, original=call.original or checksum_of(call)))
-
-    def _check_details(self, call: Call, spec: MethodSignature) -> None:
-        by_position = Since.DETAILS <= self.extensions.level < Since.EXACT_DETAILS  # compat-level: 2
-        if by_position and call.shape != spec.shape and spec.misplaces_details(call):
-            raise NotEnabled(
-                f"an argument of {call.name} has other fields than in the caller's class, so Oarlock 0.3 "
-                "would misplace its time zones",
-                Since.EXACT_DETAILS,
-            )
-
-    def _check_tags(self, call: Call, spec: MethodSignature) -> None:
-        spec.check_tags(call)
-        if self.extensions.level < Since.TAGS:  # compat-level: 2
-            raise NotEnabled(
-                f"an argument of {call.name} has a subclass, a union of classes, or fields that Oarlock 0.3 "
-                "would lose",
-                Since.TAGS,
-            )
 
     def check_fields(self, call: Call, spec: MethodSignature, version: int) -> None:
         """Raise `UsageError` if decoding would drop a field of an argument, or give it another meaning."""

@@ -169,7 +169,7 @@ def extension(function: Function) -> Function:
 
 
 def needs_level(level: int) -> Callable[[Function], Function]:
-    """Mark a command of Oarlock's own classes that members refuse until an operator has enabled a level."""
+    """Mark a command of Oarlock's own classes that members refuse until the cluster has a feature level."""
 
     def declare(function: Function) -> Function:
         setattr(function, _LEVEL, level)

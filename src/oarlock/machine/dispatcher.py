@@ -128,28 +128,16 @@ class Dispatcher:
         if has_builds and runs_application(call.name) and not execution.is_rehearsing:
             self._check_tenure(execution, call, command)
         if call.session or call.name in MANAGEMENT:
-            result = self._apply_in_session(execution, call, command)
-            self._check_part(call)
-            return result
+            return self._apply_in_session(execution, call, command)
         if call.name == SWITCH:
             return execution.switch(_version_in(call, command), command)
         if call.name == BEGIN_TENURE:
             return self._begin_tenure(command)
         spec, result = execution.run(call, command)
-        self._check_part(call)
         if command.request is call:
             return spec.results.encode_for(call.shape, result)
         # Without a local caller, nobody can mutate the result, so skip the copy.
         return result if command.request is None else spec.results.copy(result)
-
-    def _check_part(self, call: Call) -> None:  # compat-level: 3
-        """Raise `UsageError` instead of acknowledging a command that has run on a replaced part.
-
-        Only the caller is told. The state, the checksums and the session stay as on earlier releases.
-        """
-        parts = self._adapter.commands.original_parts
-        if parts is not None and self._adapter.extensions.level < Since.CURRENT_PARTS:
-            parts.check_applied(call.name)
 
     def _check_tenure(self, execution: Execution, call: Call, command: Command) -> None:
         """Raise `Busy` if a command is void, or `IncompatibleCode` if it is for another build."""
@@ -251,7 +239,6 @@ class Dispatcher:
             return None
         if known.kind != VALUE:
             raise self._adapter.causes.error_for_retry(call, known)
-        self._check_part(call)
         return known.exact or known.data
 
 

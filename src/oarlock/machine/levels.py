@@ -1,8 +1,9 @@
 """The feature levels, and the rules that each of them introduces.
 
 A cluster's *feature level* says what its log and its snapshots may contain, and how its commands behave. A
-log entry raises it, so that earlier entries keep their effect when they are replayed. Level 0 is what Oarlock
-0.1 has. `oarlock.library.versions.features` decides when the level rises.
+log entry raises it, so that earlier entries keep their effect when they are replayed. A log begins at level
+0, and `oarlock.library.versions.features` logs the newest one before the next command. The lower levels
+remain for replays, and for the snapshots and checksums that verify them.
 
 Code compares a level only with a rule of this table, as in ``level >= Since.TAGS``. The level of a released
 rule never changes, because stored logs depend on it.
@@ -13,11 +14,9 @@ from __future__ import annotations
 from typing import Final
 
 LEVEL: Final = 5
-"""The feature level of this release."""
-INITIAL_LEVEL: Final = 3
-"""The feature level of a new cluster, which can therefore still accept members of earlier releases."""
+"""The feature level of this release, which a cluster logs before its next command."""
 OLDEST_PEER_LEVEL: Final = 3
-"""The feature level of the oldest release whose members this release works with."""
+"""Clients refuse a member whose release has a lower feature level, because its protocol differs."""
 RELEASES: Final = {1: "0.2", 2: "0.3", 3: "0.4", 4: "0.7", 5: "0.8"}
 """The release that has introduced each feature level."""
 
@@ -34,10 +33,6 @@ class Since:
 
     EPOCHS: Final = 2
     """A restore or a forced recovery begins an epoch. Snapshots store it, along with the level."""
-    NESTED_PARTS: Final = 2
-    """A command may belong to a part of a part."""
-    LOCKS_FOR_MACHINES: Final = 2
-    """A low-level `Machine` has the built-in locks, too."""
     DERIVED_SNAPSHOTS: Final = 2
     """A class without a `snapshot` method gets snapshots that are derived from its annotations."""
     DETAILS: Final = 2

@@ -78,9 +78,8 @@ class Loans:
 
 
 _COPIED = (
-    "changes an object of the class {} after storing it, but the battery keeps the earlier value, as in "
-    "Oarlock 0.2. After `upgrade()` or `oarlock replica upgrade`, the battery sees such changes: if it must "
-    "not, store a copy first"
+    "changes an object of the class {} after storing it, and in this entry of Oarlock 0.2, the battery "
+    "keeps the earlier value. In new commands, it sees such changes: if it must not, store a copy first"
 )
 _SHARED = (
     "stores one object of the class {} in two places of batteries, which are separate copies from then on: "

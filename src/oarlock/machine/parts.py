@@ -191,14 +191,6 @@ class OriginalParts:
                 f"be lost: {_KEEP_THE_PART}"
             )
 
-    def check_applied(self, command: str) -> None:
-        """Like `check`, for a command that was already in the log, and has run on the original part."""
-        if path := self.replaced_part_of(command):
-            raise UsageError(
-                f"{command} ran, but a method has replaced the part {path}, and the new one may lack its "
-                f"changes: {_KEEP_THE_PART}"
-            )
-
     def current_method(self, command: str, method: Callable[..., Any]) -> Callable[..., Any]:
         """Bind a command's method to the object that its part's attribute holds now. Raises `UsageError`."""
         if not self.replaced_part_of(command):

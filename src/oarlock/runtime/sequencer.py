@@ -200,7 +200,7 @@ class Sequencer:
             return
         if not self._is_sound:
             self._abandon_batch()
-            if not self.is_active:  # compat-level: 4, at which a halted member can lead
+            if not self.is_active:  # compat-data: 0.7. Until the conversion, a halted member can lead.
                 self._batch = self._next_calls()
         elif self.is_due:
             self._run(now)

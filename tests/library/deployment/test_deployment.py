@@ -17,7 +17,6 @@ import oarlock.sync
 from oarlock.batteries import Queue
 from oarlock.library.deployment import deployment
 from oarlock.library.member.admin_requests import send_request
-from oarlock.machine.levels import INITIAL_LEVEL
 from oarlock.monitoring.doctor import diagnose
 from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation
@@ -359,16 +358,12 @@ async def test_another_build_restores_a_backup(shops: Shops) -> None:
     assert await shops["a"].query(Shop.sold) == [(1, "Shop"), (2, "NewShop")]
 
 
-async def test_the_level_only_rises_with_a_build_and_the_operators_consent(shops: Shops) -> None:
+async def test_a_cluster_adopts_a_build_even_without_automatic_upgrades(shops: Shops) -> None:
     await shops.start("a", Shop, build=None)
     await shops["a"].submit(Shop.sell, 1)
     assert shops["a"].status().machine.build is None
     await shops.deploy("a", Shop, auto_upgrade=False)
     await shops["a"].submit(Shop.sell, 2)
-    status = shops["a"].status().machine
-    assert status.level == INITIAL_LEVEL
-    assert "auto_upgrade=False" in status.build.unprotected
-    await shops["a"].upgrade()
     await until(lambda: shops["a"].status().machine.build.in_force == "Shop")
 
 

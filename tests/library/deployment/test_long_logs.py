@@ -10,7 +10,7 @@ import oarlock
 from oarlock.library.deployment.deployment import Deployment
 from oarlock.library.member import snapshot_timing
 from oarlock.library.member.admin_requests import send_request
-from oarlock.library.versions.features import Features
+from oarlock.library.versions import features
 from oarlock.machine.levels import Since
 from oarlock.runtime import applier
 from oarlock.storage import entry_cache
@@ -57,7 +57,7 @@ def little_memory(monkeypatch):
 
 @pytest.fixture(autouse=True)
 def commands_run_everywhere(monkeypatch):
-    monkeypatch.setattr(Features, "_common_level", lambda self: Since.BUILDS)
+    monkeypatch.setattr(features, "LEVEL", Since.BUILDS)
 
 
 async def sell(shops):

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import inspect
 
-from oarlock.library.named.client.job_level import NAMED_LEVEL
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine.declare import commands_of, level_of, queries_of
 from oarlock.machine.levels import LEVEL, RELEASES
@@ -115,5 +114,5 @@ def test_the_released_methods_keep_their_signatures_and_a_new_one_has_a_higher_f
 
 def test_a_cluster_can_reach_the_feature_level_of_every_method():
     highest = max(map(level_of, (*commands_of(Structures).values(), *queries_of(Structures))))
-    assert highest <= NAMED_LEVEL <= LEVEL, "raise `NAMED_LEVEL` and `LEVEL`"
+    assert highest <= LEVEL, "raise `LEVEL`"
     assert highest in RELEASES, "add the level to `RELEASES`"

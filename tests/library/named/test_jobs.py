@@ -8,18 +8,15 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from weakref import WeakKeyDictionary
 
 import pytest
 
 import oarlock
 from oarlock import sync
 from oarlock.batteries import Full
-from oarlock.library.named.client import job_level
 from oarlock.library.named.state import queue_kind
 from oarlock.library.named.state.job_messages import ERROR_BYTES_MAX
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.requests import Requests
 from tests.library.remote.test_guides import output_of, programs
 from tests.polling import PATIENCE, until
 
@@ -292,33 +289,6 @@ def test_a_job_whose_transaction_has_failed_is_not_acknowledged_late(cluster, oa
     with pytest.raises(oarlock.LockLost):
         work()
     assert states(queue)["running"] == ["transfer"]
-
-
-@pytest.mark.slow
-async def test_concurrent_puts_keep_their_order_while_the_client_asks_for_the_level(client):
-    queue, puts = client.queue("q", int), []
-    for number in range(200):
-        if number % 20 == 0:  # as if the answer were outdated, as it is every second in an older cluster
-            job_level._level_of(client).until = 0.0
-        puts.append(asyncio.ensure_future(queue.put(number)))
-        await asyncio.sleep(0.0002)
-    ids = await asyncio.gather(*puts)
-    assert ids == sorted(ids)
-
-
-def test_a_client_of_an_older_cluster_asks_for_the_level_again_with_one_query(cluster, monkeypatch):
-    queue, asked = cluster.queue("q", int), []
-
-    async def answer_as_at_level_2(self, query):
-        asked.append(query.__name__)
-        return False
-
-    monkeypatch.setattr(Requests, "query", answer_as_at_level_2)
-    monkeypatch.setattr(job_level, "_ASK_SECONDS", 0.0)
-    monkeypatch.setattr(job_level, "_levels", WeakKeyDictionary())
-    assert queue.put(1) == 0
-    asked.clear()
-    assert (queue.put(2), asked) == (0, ["has_jobs"])
 
 
 async def test_a_block_that_has_noticed_its_loss_does_not_end_the_job_of_another_worker(oarlock_member):

@@ -223,20 +223,6 @@ async def test_a_member_forgets_old_lists_but_not_their_waiters(client, members,
     assert members.running["a"]._adapter.on_change is None
 
 
-@pytest.mark.parametrize("timeout", [0, PATIENCE])
-async def test_a_member_without_the_call_gets_a_wait_for_each_queue(client, members, monkeypatch, timeout):
-    monkeypatch.setattr(waits, "READY_QUEUES", b"no call")  # as in Oarlock 0.4
-    queues = queues_of(client)
-    async with await client.consumer(*queues, prefetch=2, ttl=LONG) as consumer:
-        consumer._is_drained = True
-        await queues[1].put(1)
-        assert items(await consumer.take(timeout)) == [1]
-        taking = asyncio.ensure_future(consumer.take())
-        await members.until_waiting(MANY)
-        await queues[2].put(2)
-        assert items(await taking) == [2]
-
-
 @pytest.mark.parametrize(
     "call",
     [

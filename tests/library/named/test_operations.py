@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 import oarlock
-from oarlock.library.named.client import handles, job_level, step_handles
+from oarlock.library.named.client import handles, step_handles
 from oarlock.library.named.client.raw_calls import STORING
 from oarlock.library.named.state.operations import reads_key, rehearsal_of
 from oarlock.library.named.state.steps import Draft, LoggedStep
@@ -21,7 +21,7 @@ from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.declare import commands_of, queries_of
-from oarlock.machine.levels import INITIAL_LEVEL, LEVEL, RELEASES
+from oarlock.machine.levels import LEVEL, RELEASES
 from oarlock.machine.topics import scope_of
 from oarlock.machine.values.calls import encode_call
 
@@ -136,20 +136,9 @@ def test_a_step_above_the_level_of_the_cluster_fails_as_on_a_member_that_lacks_i
     assert error_of("dict_add") == error_of("dict_unknown")
 
 
-async def test_handles_send_no_call_above_the_level_of_the_cluster(oarlock_member, monkeypatch):
-    monkeypatch.setattr(job_level, "NAMED_LEVEL", LEVEL + 1)
+def test_a_member_refuses_a_command_above_the_level_of_the_cluster(monkeypatch):
     monkeypatch.setitem(RELEASES, LEVEL + 1, "9.9")
-    async with oarlock.connect() as client:
-        flags = client.dict("flags", bool)
-        assert await flags.add("enabled", True)
-        assert job_level._level_of(client).number == INITIAL_LEVEL
-        for method in (Structures.dict_add, Structures.dict_get):
-            monkeypatch.setattr(method, NEEDS_LEVEL, LEVEL + 1)
-        with pytest.raises(oarlock.WrongVersion, match=r"`add` needs the features of Oarlock 9\.9"):
-            await flags.add("later", True)
-        with pytest.raises(oarlock.WrongVersion, match=r"`get` needs the features of Oarlock 9\.9"):
-            await flags.get("enabled")
-        with pytest.raises(oarlock.WrongVersion, match=r"a transaction needs the features of Oarlock 9\.9"):
-            async with client.transaction() as tx:
-                tx.on(flags).add("later", True)
-        assert await flags.keys() == ["enabled"]
+    monkeypatch.setattr(Structures.dict_add, NEEDS_LEVEL, LEVEL + 1)
+    call = encode_call(Structures.dict_add, ("d", "k", b"value"), {})
+    with pytest.raises(oarlock.WrongVersion, match=r"dict_add needs the features of Oarlock 9\.9"):
+        member().commands.admit(call, 1)

@@ -1,6 +1,7 @@
-"""The members and clients of a rolling upgrade, as a program that runs with 0.3, 0.4 and today's release.
+"""The members and clients of an upgrade, as a program that runs with every release since 0.3.
 
 Each answers a line on its standard input with a number that shows its progress, and ends with that input.
+The clients "dump" and "backlog" do one task instead.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import os
 import signal
 import sys
 import threading
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from types import SimpleNamespace
@@ -19,7 +21,6 @@ from oarlock import sync
 from oarlock.batteries import Counter, Dict, Parts, Queue
 from oarlock.cli import main
 from oarlock.library.consistency import replica_check
-from oarlock.machine.adapter import MachineAdapter
 
 PATIENCE = 60
 progress = SimpleNamespace(count=0)
@@ -61,6 +62,10 @@ def answer() -> None:
 
 def count_comparisons() -> None:
     """Compare the replicas' states often, and count the checksums as this member's progress."""
+    try:
+        from oarlock.machine.adapter import MachineAdapter
+    except ImportError:
+        from oarlock.machine import MachineAdapter  # in an old release
     capture_state = MachineAdapter.capture_state
 
     def counted(adapter):
@@ -73,12 +78,9 @@ def count_comparisons() -> None:
 
 def library_member(name: str, directory: str, peers: str, url: str, monitor: str) -> None:
     count_comparisons()
-    options = {"initial_cluster": peers, "serve": url, "monitor": int(monitor)}
-    with sync.Replica(Depot(), name=name, data_dir=directory, **options) as replica:
-        for line in sys.stdin:
-            if line == "upgrade\n":
-                replica.upgrade()
-            print(progress.count, flush=True)
+    options = {"initial_cluster": peers, "serve": url, "monitor": int(monitor), "auto_upgrade": False}
+    with sync.Replica(Depot(), name=name, data_dir=directory, **options):
+        answer()
 
 
 def ready_member(config: str) -> None:
@@ -91,12 +93,16 @@ def ready_member(config: str) -> None:
 def library_client(name: str, urls: str) -> None:
     with sync.connect(Depot, urls, request_timeout=PATIENCE) as client:
         depot = client.machine
-        work(name, client, *(Calls(client.part(each)) for each in (depot.orders, depot.hits, depot.jobs)))
+        TASKS.get(name, work)(
+            name, client, *(Calls(client.part(each)) for each in (depot.orders, depot.hits, depot.jobs))
+        )
 
 
 def ready_client(name: str, config: str) -> None:
     with sync.connect(config, request_timeout=PATIENCE) as client:
-        work(name, client, client.dict("orders", Order), client.counter("hits"), client.queue("jobs", Order))
+        TASKS.get(name, work)(
+            name, client, client.dict("orders", Order), client.counter("hits"), client.queue("jobs", Order)
+        )
 
 
 def work(name: str, client, orders, hits, jobs) -> None:
@@ -117,11 +123,30 @@ def work(name: str, client, orders, hits, jobs) -> None:
             assert not orders.replace("latest", latest, order)
             jobs.put(order)
             with jobs.take(ttl=600) as job:
-                # At level 2, the retry of a command may get a fixed offset in place of the zone.
                 assert job.item == order
             assert repr(orders.get("latest")) == repr(order)
         progress.count = count
 
+
+def dump(name: str, client, orders, hits, jobs) -> None:
+    """Print what the old client has stored for good."""
+    print(hits.get("old client"), orders.get("latest"))
+    for number in range(50):
+        print(orders.get(f"old client kept {number}"))
+
+
+def backlog(name: str, client, orders, hits, jobs) -> None:
+    """Leave an item in each state, in a named queue."""
+    queue = client.queue("backlog", str)
+    for item, attempts in (("dead", 1), ("retried", 5)):
+        queue.put(item)
+        with suppress(KeyError), queue.take(attempts=attempts, retry_delay=7200):
+            raise KeyError(item)
+    queue.put("delayed", delay=3600)
+    queue.put("waiting")
+
+
+TASKS = {"dump": dump, "backlog": backlog}
 
 if __name__ == "__main__":
     globals()[sys.argv[1]](*sys.argv[2:])

@@ -9,11 +9,12 @@ import pydantic
 import pytest
 
 import oarlock
+from oarlock.library.versions import features
 from oarlock.machine import CaptureFailed
+from oarlock.machine.levels import Since
 from tests.machine.encoding.test_losses import machine as machine
 from tests.machine.evolution.edits import Version, data, model, record
 from tests.machine.snapshots.test_streaming import loaded, snapshot_of, started
-from tests.polling import until
 from tests.unused import unused_url
 
 NUMBERS = "x: Decimal", "y: dict[str, list[Decimal]]", "z: set[Decimal]"
@@ -62,8 +63,8 @@ def test_an_enum_member_in_the_place_of_its_value_stays_a_member(kind: str, mach
 
 
 @pytest.mark.parametrize("kind", ["Enum", "StrEnum"])
-def test_no_snapshot_has_such_a_member_while_0_6_may_read_it(kind: str) -> None:
-    with pytest.raises(CaptureFailed, match=r"needs the features of Oarlock 0\.7") as failure:
+def test_no_snapshot_at_level_3_has_such_a_member(kind: str) -> None:
+    with pytest.raises(CaptureFailed, match="needs a higher feature level") as failure:
         snapshot_of(Version(orders(kind), level=3).fill(PAID).adapter)
     assert "caches" not in str(failure.value)
 
@@ -89,23 +90,18 @@ class Shop(oarlock.StateMachine):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_asked", [False, True])
-async def test_a_cluster_enables_what_its_snapshots_need(tmp_path: Path, is_asked: bool) -> None:
+async def test_a_member_enables_what_its_first_snapshot_needs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     options = {"name": "a", "data_dir": tmp_path, "initial_cluster": f"a={unused_url()}"}
-    async with oarlock.Replica(Shop(), **options) as replica:
-        await replica.submit(Shop.pay)
-        await (replica.snapshot() if is_asked else until(lambda: replica.status().machine.level == 4))
+    with monkeypatch.context() as patch:
+        patch.setattr(features, "LEVEL", Since.TAGS)
+        async with oarlock.Replica(Shop(), **options) as replica:
+            await replica.submit(Shop.pay)
+            with pytest.raises(oarlock.StorageError, match="needs a higher feature level"):
+                await replica.snapshot()
+    async with oarlock.Replica(Shop(), auto_upgrade=False, **options) as replica:
+        await replica.snapshot()
     async with oarlock.Replica(shop := Shop(), **options) as replica:
         assert replica.status().snapshot.index
         assert (shop.order.status, repr(shop.total)) == (Status.PAID, "100")
-
-
-@pytest.mark.slow
-async def test_a_snapshot_works_as_soon_as_an_operator_has_raised_the_level(tmp_path: Path) -> None:
-    options = {"name": "a", "data_dir": tmp_path, "initial_cluster": f"a={unused_url()}"}
-    async with oarlock.Replica(Shop(), auto_upgrade=False, **options) as replica:
-        await replica.submit(Shop.pay)
-        with pytest.raises(oarlock.StorageError, match="replica upgrade"):
-            await replica.snapshot()
-        await replica.upgrade()
-        assert await replica.snapshot()

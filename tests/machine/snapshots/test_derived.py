@@ -93,7 +93,7 @@ def test_a_derived_snapshot_never_omits_anything_and_waits_for_all_members() -> 
     diary.surprise = 1
     with pytest.raises(CaptureFailed, match="attribute surprise"):
         adapter.capture()
-    with pytest.raises(CaptureFailed, match="upgrade"):
+    with pytest.raises(CaptureFailed, match="needs a higher feature level"):
         MachineAdapter(Diary()).capture()
 
 

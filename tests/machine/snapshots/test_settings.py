@@ -357,7 +357,7 @@ def test_a_cached_property_that_commands_fill_keeps_the_log() -> None:
 def test_a_class_that_0_3_cannot_snapshot_has_none_before_level_3_unless_it_had_one() -> None:
     adapter = member(Equipped(), level=2)
     assert LIVE in state_sums(adapter)
-    with pytest.raises(CaptureFailed, match=r"Oarlock 0\.3 cannot read"):
+    with pytest.raises(CaptureFailed, match="needs a higher feature level"):
         adapter.capture()
     call(earlier := member(Shop(), level=2), "sell", "oar")
     copied(earlier, adapter)

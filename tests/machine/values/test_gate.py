@@ -19,7 +19,7 @@ import msgspec
 import pydantic
 import pytest
 
-from oarlock import StateMachine, UsageError, WrongVersion, command
+from oarlock import StateMachine, UsageError, command
 from oarlock.batteries import Dict, List, Parts
 from oarlock.errors import IncompatibleCode
 from oarlock.library.consistency.replay_check import state_sums
@@ -276,14 +276,12 @@ def test_an_entry_of_0_3_does_what_it_did_and_warns(caplog):
     adapter = adapter_of(Ledger(), level=2)
     submit(adapter, "refund", 100)
     assert adapter.machine.balance() == 100
-    assert "call `upgrade()`" in caplog.text
+    assert "without its subclass" in caplog.text
 
 
-def test_tags_wait_for_their_feature_level():
+def test_tags_have_no_effect_below_their_feature_level():
     adapter = keeper(Payment, level=2)
     submit(adapter, "keep", Payment(1))
-    with pytest.raises(WrongVersion, match=r"Oarlock 0\.3 would lose"):
-        submit(adapter, "keep", Refund(1))
     apply(adapter, call(adapter, "keep", Refund(1)))  # A member of 0.3 may have logged it.
     assert adapter.machine.kept == [Payment(1), Payment(1)]
     adapter.machine.kept.append(Refund(1))

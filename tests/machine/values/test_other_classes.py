@@ -10,7 +10,6 @@ from oarlock.library.long_polls import digest
 from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.schema_guard import SchemaGuard
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.built_in.sessions import checksum_of
 from oarlock.machine.values.calls import decode_call, encode_call, encode_query, spec_of
 from tests.machine.evolution.test_placement import LIMA, OSLO, PLAIN, typed_dict, zones
@@ -51,14 +50,10 @@ def test_the_details_of_a_logged_argument_go_by_name(span: dict[str, Any]) -> No
     assert zones(adapter.machine.value, "start", "end") == ["Europe/Oslo", "UTC"]
 
 
-def test_level_2_applies_such_an_entry_as_before_but_does_not_log_one() -> None:
+def test_level_2_applies_such_an_entry_as_before() -> None:
     adapter, call = enabled(NEW()), encode_call(OLD.put, (SPAN,), {})
     apply(adapter, call)
     assert zones(adapter.machine.value, "start", "end") == ["America/Lima", "Europe/Oslo"]
-    with pytest.raises(NotEnabled, match="would misplace its time zones"):
-        adapter.commands.admit(call, 1)
-    harmless = encode_call(OLD.put, ({"start": OSLO, "end": LIMA, "note": PLAIN},), {})
-    assert adapter.commands.admit(harmless, 1)
 
 
 def test_the_details_of_a_result_go_by_name() -> None:

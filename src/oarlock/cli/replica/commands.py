@@ -163,15 +163,13 @@ def _snapshot(data_dir: Path, timeout: float) -> None:
     click.echo(f"The member has a snapshot up to index {send_request(data_dir, 'snapshot', timeout)}.")
 
 
-@replica_command.command(
-    "upgrade", short_help="Enable the features of this release, once all members run it."
-)
+@replica_command.command("upgrade", short_help="Switch to the version of the class that the members run.")
 @click.argument("data_dir", required=False, type=_EXISTING)
 @click.option("--config", type=FILE, help="admin.toml, instead of DATA_DIR. [OARLOCK_CLUSTER]")
 def _upgrade(data_dir: Path | None, config: Path | None) -> None:
-    """Enable the features of this release of Oarlock, if all members run it.
+    """Switch the cluster to the state machine version that the member runs. That cannot be undone.
 
-    This also switches the cluster to the state machine version that the member runs. Neither can be undone.
+    Only a cluster with auto_upgrade = false needs this command.
     """
     from oarlock.library.member.admin_requests import send_request
     from oarlock.library.remote.settings import find_endpoints
@@ -185,21 +183,7 @@ def _upgrade(data_dir: Path | None, config: Path | None) -> None:
 
 
 async def _upgrade_cluster(access: RemoteAccess) -> None:
-    from oarlock.library.remote.messages import GetStatus
-    from oarlock.machine.levels import LEVEL, OLDEST_PEER_LEVEL, RELEASES
-
     click.echo(f"The cluster is at version {await access.upgrade(_CONNECT_SECONDS)}.")
-    status = json.loads(await access.ask(GetStatus, _CONNECT_SECONDS, repeat=True))
-    features = f"features of Oarlock {RELEASES[LEVEL]}"
-    if (level := status["machine"].get("level", 0)) < LEVEL:
-        problem = (
-            f"the {features} are not enabled, because a member is down or runs an earlier release: "
-            "`oarlock replica status` shows the members"
-        )
-        if level < OLDEST_PEER_LEVEL:
-            raise Failure(problem)
-        click.echo(f"Warning: {problem}", err=True)
-    click.echo(f"The features of Oarlock {RELEASES[min(level, LEVEL)]} are enabled.")
 
 
 @replica_command.command("accept-build", short_help="Go on without a build that cannot run once more.")

@@ -11,7 +11,6 @@ from typing import Any, TypeVar
 from oarlock.cli.failure import Failure
 from oarlock.cli.replica.client import endpoints_of
 from oarlock.errors import OutcomeUnknown, RequestTimeout, UsageError
-from oarlock.library.named.client.job_level import has_jobs, require_jobs
 from oarlock.library.named.state.job_queue import JobState
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.named.state.summaries import Overview, Summary
@@ -41,10 +40,6 @@ class Inspector:
     def submit(self, method: Callable[..., R], *arguments: Any) -> R:
         return self.run(self.cluster.submit(method, *arguments))
 
-    def has_jobs(self) -> bool:
-        """Return whether the cluster has enabled the features of Oarlock 0.4."""
-        return self.run(has_jobs(self.cluster))
-
     def overview(self, first: str = "") -> Overview:
         """Return the totals, and at least the first structure from a name on."""
         try:
@@ -73,7 +68,6 @@ class Inspector:
 
     def jobs(self, name: str, state: JobState) -> Iterator[dict[str, Any]]:
         """Yield the jobs in a state: see `job_rows`."""
-        self.run(require_jobs(self.cluster, "a list of jobs"))
         page = self.query(Structures.queue_jobs, name, state, None)
         yield from job_rows(page)
         while page.next is not None:
@@ -81,7 +75,6 @@ class Inspector:
 
     def job(self, name: str, id_: str) -> dict[str, Any]:
         """Return one job: see `job_rows`. Raises `Failure` if it has ended."""
-        self.run(require_jobs(self.cluster, "a job's ID"))
         for row in job_rows(self.query(Structures.queue_job, name, job_id(id_))):
             return row
         raise Failure(f"{name!r} has no job {id_}: it is done, or was deleted")

@@ -182,11 +182,7 @@ def _set_value(
     if ttl is not None:
         inspector.submit(Structures.dict_set, name, key, encoded, ttl)
     else:
-        replace = Structures.dict_replace_keeping_ttl
-        if not inspector.has_jobs():  # compat-level: 2
-            replace = Structures.dict_replace
-            click.echo("Warning: before `oarlock replica upgrade`, a key loses its TTL.", err=True)
-        if not inspector.submit(replace, name, key, previous, encoded):
+        if not inspector.submit(Structures.dict_replace_keeping_ttl, name, key, previous, encoded):
             raise Failure(f"nothing was stored, because {key!r:.200} has just changed: try again")
     return previous is not None, None if previous is None else to_json(previous)
 

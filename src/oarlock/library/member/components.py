@@ -90,7 +90,6 @@ class Components:
         runtime: Runtime,
         parts: AsyncExitStack,
         *,
-        had_data: bool,
         restored: Restored | None,
         admin: Access | None,
         admin_handlers: Mapping[str, Callable[[], Awaitable[int]]],
@@ -99,7 +98,6 @@ class Components:
 
         Args:
             parts: Collects the cleanup callbacks, which have to run before the runtime closes.
-            had_data: Whether the member has started with a log.
             restored: The restore or forced recovery from which its data comes, if any.
             admin: Executes the requests of remote admin clients.
             admin_handlers: See `oarlock.library.member.admin_requests`.
@@ -131,7 +129,7 @@ class Components:
             on_majority=machine.note_majority,
             on_other_code=machine.note_other_code,
         )
-        features = Features(runtime, adapter, rollout, restored, had_data=had_data)
+        features = Features(runtime, adapter, rollout, restored)
         self.frontend = frontend = Frontend(runtime, adapter, rollout, trusted, features, peers)
         machine.captures.unproposed = frontend.admission.waiting_calls
         self.safeguards = safeguards = Safeguards(

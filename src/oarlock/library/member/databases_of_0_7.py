@@ -1,4 +1,4 @@
-"""Accompanies a cluster from Oarlock 0.7, in which every member runs the commands of a database."""
+"""Converts a database from Oarlock 0.7, whose commands run on every member, to one that logs statements."""
 
 from __future__ import annotations
 
@@ -6,32 +6,40 @@ import asyncio
 import logging
 from contextlib import suppress
 
-from oarlock.errors import Stopped, StorageError
+from oarlock.errors import RequestError, Stopped, StorageError
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.randomness_in_commands import warn_of_randomness
 from oarlock.library.member import snapshot_timing
+from oarlock.library.versions.features import Features
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.levels import Since
 from oarlock.runtime.runtime import Runtime
 
 _log = logging.getLogger("oarlock.library")
 
+_RETRY_SECONDS = 0.5
+"""How often a member checks whether all members are ready for the conversion."""
 _RUNS_EVERYWHERE = (
     "this cluster still runs each command on every member, as Oarlock 0.7 does, so commands must be "
-    "deterministic. Once all members run this release, call `upgrade()` or run `oarlock replica upgrade`"
+    "deterministic. It converts by itself once all members are up with this release, and have equal databases"
 )
 
 
-def conversion_warning(adapter: MachineAdapter) -> str:  # compat-level: 4
-    """Return what the operator of such a cluster has to do, or "" for any other."""
+def conversion_warning(adapter: MachineAdapter) -> str:  # compat-data: 0.7
+    """Return the warning for a cluster that has yet to be converted, or "" for any other."""
     is_due = adapter.executor is not None and Since.BUILT_INS <= adapter.extensions.level < Since.STATEMENTS
     return _RUNS_EVERYWHERE if is_due else ""
 
 
-async def until_converted(  # compat-level: 4
-    runtime: Runtime, machine: CheckedMachine, snapshots: snapshot_timing.SnapshotTiming, *, has_disk: bool
+async def convert(  # compat-data: 0.7
+    runtime: Runtime,
+    machine: CheckedMachine,
+    features: Features,
+    snapshots: snapshot_timing.SnapshotTiming,
+    *,
+    has_disk: bool,
 ) -> None:
-    """Warn while every member runs the commands of a database. Then leave their entries behind."""
+    """Raise the feature level as soon as that is safe. Then leave the earlier entries behind."""
     adapter = machine.adapter
 
     def needs_snapshot() -> bool:
@@ -43,8 +51,13 @@ async def until_converted(  # compat-level: 4
             _log.warning("%s", warning)
             machine.note_level()
             warn_of_randomness(adapter)
-        while conversion_warning(adapter) or needs_snapshot():
+        while conversion_warning(adapter):
+            await asyncio.sleep(_RETRY_SECONDS)
+            if features.logged and features.has_level:
+                with suppress(RequestError):  # It is tried again.
+                    await features.advance()
+        while needs_snapshot():
             await asyncio.sleep(snapshot_timing.PAUSE_SECONDS)
-            if has_disk and not conversion_warning(adapter) and snapshots.may_snapshot():
+            if needs_snapshot() and snapshots.may_snapshot():
                 with suppress(StorageError):  # The runtime has logged the error.
                     await runtime.write_snapshot()

@@ -66,7 +66,7 @@ from oarlock.raft.types import Change
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
 from oarlock.runtime.status import Status
-from oarlock.storage import DataDir, RealFiles
+from oarlock.storage import RealFiles
 from oarlock.storage.datadir import unusable
 from oarlock.storage.snapshots import snapshot_name
 
@@ -165,7 +165,6 @@ class LocalAccess(MemberAccess):
             self._machine.guard()
             parts.callback(self._machine.unguard)
             data_dir = self._assembly.data_dir
-            had_data = data_dir is not None and DataDir.in_use_before(data_dir)
             parts.callback(Watchdog(self._machine).close)
             try:
                 runtime = await self._open(parts)
@@ -181,7 +180,6 @@ class LocalAccess(MemberAccess):
             await components.start(
                 runtime,
                 parts,
-                had_data=had_data,
                 restored=_restored(data_dir, runtime),
                 admin=self,
                 admin_handlers=self._admin_handlers(),
@@ -366,7 +364,7 @@ class LocalAccess(MemberAccess):
         await self._components.builds.switch.before_upgrade(timeout)
         version = await self._components.rollout.switch(timeout)
         if obstacle := await self.frontend.features.upgrade(timeout):
-            _log.warning("cannot enable the features of this release: %s", obstacle)
+            _log.warning("the cluster does not have the newest feature level yet: %s", obstacle)
         return version
 
     async def snapshot(self, backup: Path | None, timeout: float) -> int:
@@ -380,6 +378,7 @@ class LocalAccess(MemberAccess):
             if runtime.leader_id:
                 raise
             raise RequestTimeout(error.seconds, False, setup_problem(runtime) or _NO_LEADER) from None
+        await self.frontend.wait_for_level(seconds)
         return await self._save_applied(backup, timeout)
 
     async def _salvage(self) -> int:

@@ -20,7 +20,7 @@ from oarlock.library.in_thread import in_thread
 from oarlock.library.member.abandoned_jobs import AbandonedJobs
 from oarlock.library.member.admin_requests import serve_requests
 from oarlock.library.member.causes import decode_cause, encode_cause
-from oarlock.library.member.databases_of_0_7 import conversion_warning, until_converted
+from oarlock.library.member.databases_of_0_7 import conversion_warning, convert
 from oarlock.library.member.snapshot_timing import SnapshotTiming
 from oarlock.library.member.sqlite_versions import SqliteVersions
 from oarlock.library.member.tasks import Tasks
@@ -75,6 +75,7 @@ class Safeguards:
         self.repair = Repair(runtime, machine, data_dir, self._deployment)
         self._quarantined: tuple[str, ...] = ()
         self._data_dir = data_dir
+        self._features = features
         self._rollout = rollout
         self._peers = peers
         self._sqlite_versions = SqliteVersions(runtime, machine)
@@ -89,9 +90,7 @@ class Safeguards:
             holding=holding,
             cpu_time=cpu_time,
         )
-        self.snapshots = SnapshotTiming(
-            runtime, machine, data_dir, features=features, peers=peers, check=self._check
-        )
+        self.snapshots = SnapshotTiming(runtime, machine, data_dir, peers=peers, check=self._check)
         features.have_agreed_since = self._check.have_agreed_since
         machine.adapter.causes.encode, machine.adapter.causes.decode = encode_cause, decode_cause
 
@@ -125,10 +124,11 @@ class Safeguards:
             raise refusal_of(runtime.halted, self._machine.adapter)
         await self._deployment.load()
         parts.push_async_callback(self._deployment.save)
-        for task in (self._rollout.run, self._check.run, self.repair.serve, snapshots.upgrade_when_needed):
+        for task in (self._rollout.run, self._check.run, self.repair.serve):
             tasks.spawn(task)
         if is_database:
-            tasks.spawn(partial(until_converted, runtime, machine, snapshots, has_disk=bool(self._data_dir)))
+            has_disk = self._data_dir is not None
+            tasks.spawn(partial(convert, runtime, machine, self._features, snapshots, has_disk=has_disk))
         if self._data_dir is not None:
             tasks.spawn(self._maintain)
             tasks.spawn(snapshots.write_in_pauses)

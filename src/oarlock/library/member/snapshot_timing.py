@@ -6,22 +6,17 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
-from oarlock.errors import OarlockError, Stopped, StorageError
+from oarlock.errors import Stopped, StorageError
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
-from oarlock.library.versions.features import Features
 from oarlock.library.versions.peer_code import PeerCode
 from oarlock.machine.built_in.extensions import ENABLE
-from oarlock.machine.levels import Since
-from oarlock.machine.snapshots.advice import NEEDS_UPGRADE
 from oarlock.machine.versions import BUILT_IN
 from oarlock.runtime.runtime import Runtime
 
 PAUSE_SECONDS = 0.5
 """A small state gets a snapshot once it has been unchanged for this long, if its budget allows that."""
-_UPGRADE_SECONDS, _ENABLE_SECONDS = 2.0, 3.0
-"""How often a member checks whether its snapshots need a higher feature level, and how long it asks."""
 _SMALL_BYTES, _LOG_FACTOR = 4 << 20, 16
 """A stop shortens the log of a database of up to this size, or this multiple of its log."""
 
@@ -35,12 +30,11 @@ class SnapshotTiming:
         machine: CheckedMachine,
         data_dir: Path | None,
         *,
-        features: Features,
         peers: PeerCode,
         check: ReplicaCheck,
     ) -> None:
         self._runtime, self._machine, self._data_dir = runtime, machine, data_dir
-        self._features, self._peers, self._check = features, peers, check
+        self._peers, self._check = peers, check
 
     def covered(self) -> int:
         """Return the index of the newest snapshot, or 0."""
@@ -68,7 +62,7 @@ class SnapshotTiming:
             changed = any(
                 index > covered and not name.startswith(BUILT_IN) for name, index in adapter.last_run.items()
             )
-            # A snapshot of 0.2 has no types, which protect it from a later class.
+            # A snapshot from a lower feature level may lack the types that protect it from a later class.
             changed |= adapter.last_run.get(ENABLE, 0) > covered > 0
             sound = self._machine.is_verified and self._check.trusted.is_set() and self._peers.known
             may_snapshot, is_pause = sound and self.may_snapshot(), seen == before == self._check.restorable
@@ -86,7 +80,7 @@ class SnapshotTiming:
         if not execution.replay_runs_code and self.covered() >= execution.code_needed_until:
             self._keep_way_back()
             return  # Any code can replay this log, and the checksums would copy the whole database.
-        if keeper is not None:  # compat-level: 4, at which even an entry without effect depends on the code
+        if keeper is not None:  # compat-data: 0.7, where even an entry without effect depends on the code
             keeper.changed_at = adapter.applied_index
         if self._data_dir is not None and not runtime.failed.done():
             self._check.record_last()
@@ -101,41 +95,10 @@ class SnapshotTiming:
 
     async def write_now(self) -> int:
         """Write a snapshot, and return its index. Raises `StorageError`."""
-        level = self._machine.adapter.extensions.level
         self._runtime.retry_snapshots()  # The caller may have removed the cause of the last failure.
         try:
             return (await self._runtime.write_snapshot()).snapshot.index
         except StorageError:
-            if await self._upgrade_for_snapshots(since=level):
-                return await self.write_now()
             if problem := self._machine.snapshot_problem:
                 raise StorageError(f"cannot write a snapshot: {problem}") from None
             raise
-
-    async def upgrade_when_needed(self) -> None:  # compat-level: 3
-        extensions = self._machine.adapter.extensions
-        while True:
-            level = extensions.level  # If another member raises it meanwhile, this one has to retry, too.
-            await self._upgrade_for_snapshots(since=level)
-            parts = self._machine.adapter.commands.original_parts
-            if level < Since.CURRENT_PARTS and parts is not None and parts.replaced():
-                # A member that loads a later snapshot would acknowledge commands that the others lose.
-                with suppress(OarlockError):
-                    await self._features.enable(Since.CURRENT_PARTS, _ENABLE_SECONDS)
-            await asyncio.sleep(_UPGRADE_SECONDS)
-            if level < Since.EXACT_STATES <= extensions.level:
-                self._runtime.retry_snapshots()
-
-    async def _upgrade_for_snapshots(self, since: int) -> bool:
-        """Raise the feature level if the state can have no snapshot at this one. Return whether it did."""
-        machine = self._machine
-        problems = [
-            machine.snapshot_problem,
-            *(machine.omissions if machine.adapter.backend.is_derived else ()),
-        ]
-        if since < Since.EXACT_STATES and any(NEEDS_UPGRADE in each for each in problems):
-            with suppress(OarlockError):  # The problem stays reported, and this is tried again.
-                if not await self._features.enable(Since.EXACT_STATES, _ENABLE_SECONDS):
-                    self._runtime.retry_snapshots()
-                    return True
-        return False

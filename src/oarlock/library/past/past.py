@@ -251,7 +251,7 @@ class Rerun:
         if self.repeat is not None and executed_command_in(command.data):
             self._apply(batch)
             self.compared += self.repeat(command) - self._has_result(entry.index)
-        elif self._is_built_in and adapter.execution.replay_runs_code:  # compat-level: 4
+        elif self._is_built_in and adapter.execution.replay_runs_code:  # compat-data: 0.7
             self._apply(batch)  # It may raise the feature level.
             call = call_in(command.data)
             if call is not None and runs_application(call.name) and adapter.execution.replay_runs_code:

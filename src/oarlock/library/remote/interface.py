@@ -17,7 +17,6 @@ from oarlock import __version__
 from oarlock.errors import UsageError
 from oarlock.library.named.state.structures import Structures
 from oarlock.machine.built_in.extensions import LOCKS, Extensions
-from oarlock.machine.built_in.facts import Facts
 from oarlock.machine.byte_commands import MachineCommands
 from oarlock.machine.commands import BoundCommand, CommandTable
 from oarlock.machine.declare import StateMachine, commands_of, kind_of, options_of, queries_of
@@ -26,7 +25,6 @@ from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.parts import by_prefix, parts_by_path
 from oarlock.machine.ports import Machine
 from oarlock.machine.values.calls import spec_of
-from oarlock.machine.versions import BUILT_IN
 
 _STRUCTURES_CHECKSUM = checksum(f"the named structures of Oarlock {__version__}")
 """The release determines their methods, so a client need not describe them all to recognize them."""
@@ -61,7 +59,6 @@ class Interface:
         self._parts = parts_by_path(self.machine)
         self.parts: Sequence[Any] = list(self._parts.values())
         self.extensions = Extensions(self.machine)
-        self.facts = Facts(self.extensions)
         self._label = type(served).__name__
         self._table: CommandTable | None = None
         self._found: dict[str, BoundCommand] = {}
@@ -74,7 +71,6 @@ class Interface:
         for prefix, each in self.machines.items():
             with suppress(UsageError):  # A program need not call a part of a part, so `find` reports it.
                 self._add(prefix, each, [*queries_of(type(each)), *commands_of(type(each)).values()])
-        self._add(BUILT_IN, self.facts, queries_of(Facts))
         if served is not self.machine:
             self._add("", served, queries_of(type(served)))
 
@@ -86,7 +82,7 @@ class Interface:
     def _whole_table(self) -> CommandTable:
         """Return the table with all signatures, which takes milliseconds for each method."""
         if self._table is None:
-            self._table = CommandTable(self.machine, self._parts, self._label, lowest_level=0)
+            self._table = CommandTable(self.machine, self._parts, self._label)
         return self._table
 
     def describe(self) -> ClassSchema:

@@ -30,13 +30,10 @@ from oarlock.library.serving.proposer import Proposer
 from oarlock.library.serving.reads import Reads
 from oarlock.library.serving.replies import AwaitedReply, Reply, Ticket
 from oarlock.library.serving.routing import Detour
-from oarlock.library.versions.features import Features
 from oarlock.library.versions.peer_code import PeerCode
 from oarlock.library.versions.rollout import Rollout
-from oarlock.machine.built_in.extensions import NotEnabled
 from oarlock.machine.built_in.sessions import encode_keep_alive
 from oarlock.machine.encoding.reader import ENCODED_TAG
-from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, decode_call
 from oarlock.runtime.proposals import settle
 
@@ -66,12 +63,11 @@ class Admission:
         proposer: Proposer,
         disk: DiskLimit,
         rollout: Rollout,
-        features: Features,
         peers: PeerCode,
     ) -> None:
         self._reads, self._runtime, self._machine = reads, reads.runtime, reads.machine
         self._proposer, self._disk = proposer, disk
-        self._rollout, self._features, self._peers = rollout, features, peers
+        self._rollout, self._peers = rollout, peers
         self._loop = asyncio.get_running_loop()
         self.is_open = self._is_awake = False
         self.waiting = self._waiting_bytes = 0
@@ -88,10 +84,7 @@ class Admission:
         self._runtime.pace.on_slice = self._after_slice
         self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
         self._takes_records = any(each.spec.takes_records for each in commands.by_name.values())
-        self._leveled = not commands.lowest_level or any(each.count(".") > 1 for each in commands.machines)
-        self._may_refuse = any(
-            (self._versioned, self._takes_records, self._leveled, commands.original_parts is not None)
-        )
+        self._may_refuse = self._versioned or self._takes_records or commands.original_parts is not None
 
     def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""
@@ -178,7 +171,6 @@ class Admission:
         parts = self._machine.commands.original_parts
         return (
             self._versioned
-            or (self._leveled and self._machine.extensions.level < Since.NESTED_PARTS)  # compat-level: 1
             or (self._takes_records and ENCODED_TAG in data)
             or (parts is not None and bool(parts.replaced()))
         )
@@ -195,7 +187,7 @@ class Admission:
             if ticket.decode is None or self._needs_check(entry):
                 entry = machine.commands.admit_decoded(call, entry, machine.version, ticket.is_checked)
         except WrongVersion as error:
-            if not (error.needed or isinstance(error, NotEnabled)):
+            if not error.needed:
                 raise
             ticket.prerequisite = partial(self._await_upgrade, error.with_traceback(None), ticket.timeout)
             return None
@@ -207,8 +199,6 @@ class Admission:
             ) from None
         if ticket.decode is None:
             self._disk.check(call, len(ticket.data))
-            if not call.shape and call.defaults == {}:
-                self._note_older_caller(call)
         call = call if entry is ticket.data else decode_call(entry)
         if not (self._peers.uniform or build):  # With a build, the other classes do not limit the calls.
             self._peers.check(call)
@@ -222,26 +212,13 @@ class Admission:
         if call.name in self._peers.unsure:
             await self._peers.probe(call, entry)
 
-    def _note_older_caller(self, call: Call) -> None:  # compat-client: 0.2
-        """Warn if a client of 0.2, which does not notice the fields that it drops, could erase one."""
-        surprises, key = self._machine.backend.surprises, f"{call.name} by 0.2"
-        found = None if key in surprises else self._machine.commands.by_name.get(call.name)
-        if found is not None and (field := found.spec.omitted_field(call.arguments)):
-            surprises[key] = (
-                f"a client with Oarlock 0.2 calls {call.name} without the field {field}. If it writes back a "
-                "value that it has read, it erases that field: update the client"
-            )
-
     async def _await_upgrade(self, rejection: WrongVersion, timeout: float) -> None:
-        """Wait for a feature level or a version that is committed or imminent. Raises `WrongVersion`."""
+        """Wait for a version that is committed or imminent. Raises `WrongVersion`."""
         # The caller's other commands wait as well, so one wait has to serve for all that need the upgrade.
-        situation = self._rollout.versions(), self._rollout.levels()
+        situation = self._rollout.versions()
         patience = 0.0 if situation == self._awaited_in_vain else min(timeout / 2, _SWITCH_SECONDS)
         try:
-            if isinstance(rejection, NotEnabled):
-                await self._features.enable_for(rejection, timeout, patience)
-            else:
-                await self._await_version(rejection, timeout, patience)
+            await self._await_version(rejection, timeout, patience)
         except WrongVersion:
             self._awaited_in_vain = situation
             raise

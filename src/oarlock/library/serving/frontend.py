@@ -57,11 +57,14 @@ class Frontend:
         self.proposer = Proposer(runtime, machine, self.waits)
         self.features = features
         self.disk_limit = DiskLimit(runtime, machine, runtime.disk_capacity)
-        self.admission = Admission(self.reads, self.proposer, self.disk_limit, rollout, features, peers)
+        self.admission = Admission(self.reads, self.proposer, self.disk_limit, rollout, peers)
         self.submit = self.admission.submit
         self._loop = asyncio.get_running_loop()
         self._prepared = self.reads.prepared
-        runtime.startup.require(Step.FEATURE_LEVEL, self._prepared.is_set)
+        # A member that stands by applies nothing, and forwards its commands to one that has the level.
+        runtime.startup.require(
+            Step.FEATURE_LEVEL, lambda: self.is_prepared or (runtime.stands_by and features.logged)
+        )
 
     @property
     def is_prepared(self) -> bool:
@@ -81,7 +84,8 @@ class Frontend:
                     self._prepared.set()
                     self._hold(self.reads.holding)
                 except RequestError as error:
-                    if not (isinstance(error, RequestTimeout) or error.outcome_unknown or self.reads.holding):
+                    may_pass = isinstance(error, RequestTimeout) or error.outcome_unknown
+                    if not (may_pass or self.reads.holding or self.runtime.stands_by):
                         self.admission.reject(error)
                     await asyncio.sleep(_RETRY_SECONDS)
         finally:
@@ -109,7 +113,14 @@ class Frontend:
                 await self._prepared.wait()
                 await self._peers.wait(timeout)
         except TimeoutError:
-            raise RequestTimeout(timeout, False, "the cluster is still starting") from None
+            why = self.features.too_old() or "the cluster is still starting"
+            raise RequestTimeout(timeout, False, why) from None
+
+    async def wait_for_level(self, timeout: float) -> None:
+        """Wait for a feature level that is about to be logged, because a lower one may allow no snapshot."""
+        if not (self.features.has_level or self.features.too_old() or self.runtime.halted):
+            with suppress(TimeoutError):
+                await wait_for(self.runtime.until(lambda: self.features.has_level), timeout)
 
     @asynccontextmanager
     async def holding(self) -> AsyncIterator[None]:

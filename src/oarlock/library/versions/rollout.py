@@ -64,9 +64,9 @@ class VersionReport(msgspec.Struct, frozen=True, tag="version", omit_defaults=Tr
     """Whether the cluster logs statements, and the sender could run the commands as its leader."""
     failed_upgrade: str = ""
     """Why the pending upgrade has failed while the sender was the leader."""
-    applied: Index | None = None  # compat-peer: 0.8
+    applied: Index | None = None
     """The sender's applied index, for `ApplyLag`. It is 0 unless the receiver leads and the sender is sound,
-    and None from a member that stands by, or whose release does not report it."""
+    and None from a member that stands by."""
     is_migrating: bool = False
     """Whether the sender, as the leader, runs an upgrade of the database, or has yet to apply it."""
 
@@ -118,7 +118,7 @@ class Rollout:
 
     def versions(self) -> dict[str, int]:
         """Return the version of each member's code, by name; 0 if it is not known."""
-        raft, announced = self._runtime.raft, self._announced()
+        raft, announced = self._runtime.raft, self.announced()
         return {member_name(raft, each): said.version if said else 0 for each, said in announced.items()}
 
     def levels(self) -> dict[NodeId, int]:
@@ -133,20 +133,20 @@ class Rollout:
     @property
     def manual(self) -> bool:
         """Whether a member requires an operator to trigger the version switch."""
-        return any(said is not None and not said.automatic for said in self._announced().values())
+        return any(said is not None and not said.automatic for said in self.announced().values())
 
     @property
     def failed_upgrade(self) -> str:
         """Why the pending upgrade of a database has failed on a member that is still running, or ""."""
         reports = (
-            each for each in self._announced().values() if each and each.version > self._machine.version
+            each for each in self.announced().values() if each and each.version > self._machine.version
         )
         return next((each.failed_upgrade for each in reports if each.failed_upgrade), "")
 
     @property
     def is_migrating(self) -> bool:
         """Whether commands wait for an upgrade of the database."""
-        return any(each is not None and each.is_migrating for each in self._announced().values())
+        return any(each is not None and each.is_migrating for each in self.announced().values())
 
     def _explain_wait(self) -> str:
         if self.is_migrating:
@@ -230,7 +230,7 @@ class Rollout:
     def _is_settled(self) -> bool:
         """Return whether all connected members have announced their versions, and no switch is due."""
         runtime = self._runtime
-        for member, said in self._announced().items():
+        for member, said in self.announced().items():
             is_current = said is not None and said.configuration == runtime.configuration_index
             if not is_current and runtime.is_connected(member):
                 return False
@@ -253,12 +253,13 @@ class Rollout:
 
         A member that returns with old code halts, so those that remain have to be a majority.
         """
-        runtime, announced = self._runtime, self._announced()
+        runtime, announced = self._runtime, self.announced()
         present = {each: said for each, said in announced.items() if said or each not in runtime.gone}
         is_majority = agreed(runtime.configuration, dict.fromkeys(present, True), False)
         return present if is_majority else announced
 
-    def _announced(self) -> dict[NodeId, VersionReport | None]:
+    def announced(self) -> dict[NodeId, VersionReport | None]:
+        """Return what each member announces now; None if it is down or silent."""
         heard = self._reports.current | {self._runtime.node_id: self._own()}
         return {member: heard.get(member) for member in self._runtime.configuration.ids}
 

@@ -14,7 +14,6 @@ from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.evolution.nodes import Types
-from oarlock.machine.levels import Since
 from oarlock.machine.ports import Capture, Command
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable, StateSums
@@ -96,7 +95,6 @@ class Backend(ABC):
     Attributes:
         machine: The application's object.
         declarations: The `StateMachine` whose methods the log entries name.
-        lowest_level: The feature level at which Oarlock 0.2 can apply the log.
         stage: If set, it is called with each command of the application before its method runs. It may raise
             `TakesLong`, and the command is then dispatched again.
         may_take_long: Whether `apply` may raise `TakesLong`.
@@ -116,7 +114,6 @@ class Backend(ABC):
         surprises: How the application has behaved unlike plain Python, by command or attribute.
     """
 
-    lowest_level: int = Since.BUILT_INS
     stage: Callable[[Command, list[Any]], None] | None = None
     may_take_long = False
     has_transactions = False

@@ -70,7 +70,6 @@ class BytesBackend(Backend):
     """Executes commands by calling `apply` on a user's `Machine`, in batches and threads if it wants."""
 
     machine: Machine
-    lowest_level = 0
     may_take_long = True
 
     def __init__(self, machine: Machine) -> None:

@@ -201,7 +201,7 @@ class ObjectBackend(Backend):
         return self._state_steps(level)
 
     def _state_steps(self, level: int) -> Stepwise[Checkable | None]:
-        # compat-level: 2, at which all members compute only live checksums of such a class
+        # compat-data: 0.3, in which all members compute only live checksums of such a class
         is_too_early = level < Since.MORE_DERIVED_SNAPSHOTS <= self.snapshot_level
         if self._methods is None or is_too_early or (self.awaits_peers and self.stateless_peers):
             return self._live_sums()

@@ -45,15 +45,7 @@ _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
 class NotEnabled(WrongVersion):
-    """A call needs a feature level that the cluster does not have yet.
-
-    Attributes:
-        waits: Whether only an operator may raise the level for this call.
-    """
-
-    def __init__(self, message: str, level: int = Since.NESTED_PARTS, *, waits: bool = False) -> None:
-        self.level, self.waits = level, waits
-        super().__init__(message)
+    """A call needs a feature level that the cluster does not have yet."""
 
 
 class Epoch(msgspec.Struct, array_like=True, frozen=True):
@@ -189,9 +181,8 @@ class Extensions(StateMachine):
         if self.level < Since.BUILT_INS:
             return []
         frozen = {prefix: each.freeze() for prefix, each in sorted(self.deadlines.items()) if each}
-        newer: tuple[object, ...] = (
-            (self.level, self.epoch) if self.level >= Since.EPOCHS else ()
-        )  # compat-level: 1
+        has_epoch = self.level >= Since.EPOCHS  # compat-data: 0.2
+        newer: tuple[object, ...] = (self.level, self.epoch) if has_epoch else ()
         if self.tenure.number:
             newer += (self.tenure.stored(),)
         return [
@@ -205,7 +196,7 @@ class Extensions(StateMachine):
     def _key_encoder(self, prefix: str) -> Callable[[Any], bytes]:
         """Return the function that encodes a list of a collection's keys."""
         battery = self._find(prefix)
-        if battery is None or self.level < Since.TAGS:  # compat-level: 2
+        if battery is None or self.level < Since.TAGS:  # compat-data: 0.3
             return _encode
         return codec_of_keys(battery).encode
 

@@ -408,9 +408,9 @@ class Sessions:
     def stored(self, level: int) -> list[tuple[object, ...]]:
         """Return `records` with the fields that the snapshots of a feature level have."""
         missing = None
-        if level < Since.CALL_CHECKSUMS:  # compat-level: 1
+        if level < Since.CALL_CHECKSUMS:  # compat-data: 0.2
             missing = -2
-        elif level < Since.EXACT_OUTCOMES:  # compat-level: 2
+        elif level < Since.EXACT_OUTCOMES:  # compat-data: 0.3
             missing = -1
         return [msgspec.structs.astuple(each)[:missing] for each in self.records()]
 

@@ -149,7 +149,7 @@ class _Search:
 
     def _needs_container(self, found: Details, value: Any, decoded: Any) -> bool:
         """Whether a container such as a model's `deque` has details, which only count with its class."""
-        if not self._of_state or self._classes is not Scalars.ALL:  # compat-level: 3
+        if not self._of_state or self._classes is not Scalars.ALL:  # compat-data: 0.6
             return False
         if layout(type(value)).kind is OBJECT:
             return False

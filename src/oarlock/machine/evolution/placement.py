@@ -58,20 +58,6 @@ def placed(
     return found
 
 
-def have_moved(stored: Details | None, found: Details | None) -> bool:
-    """Whether stored details would have another effect than the result of `placed` for them."""
-    left = [(stored, found)] if stored and found and stored is not found else []
-    while left:
-        before, after = left.pop()
-        old, new = before.inner or {}, after.inner or {}
-        if new.keys() - old.keys() or any(isinstance(step, int) and step not in new for step in old):
-            return True
-        if replace(before, inner=None) != replace(after, inner=None):
-            return True
-        left += [(old[step], new[step]) for step in new]
-    return False
-
-
 def fits(details: Details, value: Any) -> bool:
     """Whether each step of the details is one that the value has."""
     left = [(details, value)]

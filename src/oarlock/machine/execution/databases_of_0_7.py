@@ -1,6 +1,6 @@
 """`DatabaseOnEveryMember`: runs the commands of a database on every member, as Oarlock 0.7 does.
 
-An existing cluster does so until its operator raises the feature level, and those entries replay for ever. A
+An existing cluster does so until its members have shown equal checksums, and those entries replay for ever. A
 new one is here only until its first entry.
 """
 

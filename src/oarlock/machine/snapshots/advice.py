@@ -9,10 +9,9 @@ from oarlock.machine.analysis.contents import all_attributes
 from oarlock.machine.versions import declared_by
 
 NEEDS_UPGRADE = (
-    "Storing it needs the features of Oarlock 0.7: unless the cluster enables them by itself, call "
-    "`upgrade()` or run `oarlock replica upgrade`, once all members are up and run that release"
+    "Storing it needs a higher feature level, which the cluster logs once a majority of its voters is up "
+    "with this release"
 )
-"""A member that finds this text in a failure, which may come from a forked child, raises the level."""
 _OPEN_TYPES = (type(None), list, dict, set, frozenset, tuple, deque)
 
 

@@ -334,7 +334,7 @@ def _popped_sets(own: dict[str, Any], changes: Changes) -> list[str]:
     return [name for name in own if type(own[name]) is set and changes.uses.calls(name, "pop")]
 
 
-def _has_state_as_cache(machine: StateMachine) -> bool:  # compat-level: 2
+def _has_state_as_cache(machine: StateMachine) -> bool:  # compat-data: 0.3
     """Whether a cache is an object of the state, or a method of one."""
     caches = (each for name, each in all_attributes(machine).items() if name in caches_of(type(machine)))
     targets = (each if (owner := owner_of(each)) is None else owner for each in caches)

@@ -319,7 +319,7 @@ class SnapshotMethods:
                     value, restored
                 ):
                     raise ValueError(f"{lost}, and give its default and all assigned values that type")
-                if not self.stores_members:  # compat-level: 3
+                if not self.stores_members:  # compat-data: 0.6
                     raise ValueError(f"{kind.__name__} has an enum member for its value. {NEEDS_UPGRADE}")
         return fields
 

@@ -58,7 +58,7 @@ class Inspection:
     def classes(self) -> Scalars:
         if self.exact:
             return Scalars.ALL
-        # compat-level: 3, at which checksums have to be those of Oarlock 0.6
+        # compat-data: 0.6, whose stored checksums a replay has to reproduce
         return Scalars.NUMBERS if self.tags and self.drop is not None else Scalars.NONE
 
 

@@ -314,7 +314,7 @@ class StateWriter:
             second = attempt(classes=Scalars.ALL, keeps=True)
             if inspection.exact:
                 return second if second.distance < first.distance else first
-            if not second.found:  # compat-level: 3
+            if not second.found:  # compat-data: 0.6
                 return first._replace(found=_needing_upgrade(first.found))
         if not (first.comparison.decimals_differ and inspection.classes):
             return first
@@ -456,7 +456,7 @@ class StateWriter:
         if not (found and inspection.tags and self.methods.codec.has_code):
             return found
         kept = msgspec.structs.astuple(self._reader.decode_kept(batch.header + batch.encoded))[-1]
-        if not inspection.exact:  # compat-level: 3
+        if not inspection.exact:  # compat-data: 0.6
             kept = [
                 *map(with_details, kept, map(partial(self._details_of, classes=Scalars.ALL), items, kept))
             ]

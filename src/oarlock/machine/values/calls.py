@@ -29,9 +29,8 @@ from oarlock.machine.encoding.reader import tags_in
 from oarlock.machine.encoding.type_tree import with_subclasses
 from oarlock.machine.encoding.unordered_checksum import Defaults, checksum
 from oarlock.machine.encoding.warnings import warn_once
-from oarlock.machine.evolution.compatibility import Problem, mismatches
 from oarlock.machine.evolution.nodes import Node
-from oarlock.machine.evolution.placement import have_moved, placed
+from oarlock.machine.evolution.placement import placed
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.wrapped_defaults import unwrap_defaults
 from oarlock.machine.fingerprints import shape_bits
@@ -253,18 +252,6 @@ class MethodSignature:
         """Yield the name and value of each argument field that decoding would drop, unless it is retired."""
         return self._schema.unknown_fields(encode_value(raw), retired)
 
-    def omitted_field(self, raw: Sequence[msgspec.Raw]) -> str:
-        """Describe a field with a default that an object in the arguments lacks, or return ""."""
-        terse = [each.__name__ for each in self.classes if _omits_defaults(each)]
-        strict = [
-            replace(node, required=[name for name, sums in zip(node.names, node.values, strict=True) if sums])
-            if place and node.kind in ("record", "array") and node.label not in terse
-            else node
-            for place, node in enumerate(self.parameter_types)
-        ]
-        found = (each for each in mismatches(encode_value(raw), strict) if each.problem is Problem.REJECTED)
-        return next((f"{each.label}.{each.field}" for each in found if each.field), "")
-
     def arguments_of(self, call: Call) -> list[Any]:
         """Decode and validate the arguments of a call from outside. Raises `UsageError`."""
         if (arguments := self._plain_arguments(call)) is not None:
@@ -331,13 +318,6 @@ class MethodSignature:
             return [*map(operator.call, self._decoders, call.arguments)]
         except (msgspec.DecodeError, ValueError):  # `_decoded` describes the error.
             return None
-
-    def misplaces_details(self, call: Call) -> bool:
-        """Whether feature level 2 would give a detail of a call to the wrong value, or lose it."""
-        given = zip(
-            call.details or (), self._decoded(call, _validated_untagged), call.arguments, strict=False
-        )
-        return any(have_moved(details, placed(details, value, raw)) for details, value, raw in given)
 
     def _decoded(self, call: Call, decode: Callable[[Gate, msgspec.Raw], Any]) -> list[Any]:
         if len(raw := call.arguments) not in self._counts:
@@ -457,10 +437,6 @@ def _validated(gate: Gate, raw: msgspec.Raw) -> Any:
 
 def _validated_untagged(gate: Gate, raw: msgspec.Raw) -> Any:
     return gate.validated(gate.codec.decode_untagged(raw))
-
-
-def _omits_defaults(cls: type) -> bool:
-    return issubclass(cls, msgspec.Struct) and cls.__struct_config__.omit_defaults
 
 
 def are_too_deep(details: list[Details | None] | None) -> bool:

@@ -89,8 +89,7 @@ class Items:
             warn_once(
                 self,
                 f"{self._spec.qualname} may store a {type(value).__name__} without its subclass or some of "
-                "its fields, as Oarlock 0.3 did: once all members run this release, call `upgrade()` or run "
-                "`oarlock replica upgrade`",
+                "its fields when it replays an entry of Oarlock 0.3. New commands store all of it",
             )
 
     def _refusal(self, place: int, why: str, is_mismatch: bool) -> UsageError:

@@ -26,7 +26,7 @@ from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.declare import queries_of
 from oarlock.machine.encoding.round_trip import changed_type
-from oarlock.machine.levels import INITIAL_LEVEL
+from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import run_query
 from oarlock.runtime.abilities import Abilities, Database
 from oarlock.sim.checks.machines import WithAbilities
@@ -119,7 +119,7 @@ class ReplicaUnderTest(WithAbilities):
         self.adapter = MachineAdapter(self.machine)
         self._database = database = database_of(self.adapter)
         if database is None:
-            self.adapter.extensions.enable(INITIAL_LEVEL)  # as in a new cluster
+            self.adapter.extensions.enable(LEVEL)  # as in a new cluster
         else:
             vary_row_order(database, number)
             apply_schema(self.adapter, schema)

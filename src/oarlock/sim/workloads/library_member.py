@@ -69,7 +69,7 @@ class LibraryMember(AdapterWrapper):
         components, restored = self.components, _restored(member, runtime)
         try:
             await components.start(
-                runtime, AsyncExitStack(), had_data=False, restored=restored, admin=None, admin_handlers={}
+                runtime, AsyncExitStack(), restored=restored, admin=None, admin_handlers={}
             )
             self.runtime = runtime
             await asyncio.Event().wait()

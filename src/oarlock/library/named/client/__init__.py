@@ -1,9 +1,8 @@
 """A client's side of the named structures: handles, jobs, consumers, transactions and values.
 
 `by_name`, `handles`, `queue_handles` and `channel_handles` have the calls, whose values `values` encodes and
-validates. `unknown_fields` keeps track of the values that a client with older classes has read, and
-`job_level` finds out which calls the cluster knows. A client collects a `transaction` with `step_handles` and
-`queue_steps`.
+validates. `unknown_fields` keeps track of the values that a client with older classes has read. A client
+collects a `transaction` with `step_handles` and `queue_steps`.
 
 `named_job` is a worker's side of a job. A `consumer` holds a `consumer_lease`, chooses among its
 `consumer_queues`, and hands out each job as a `delivery`.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Generic, TypeVar
 
 from oarlock.library.named.client.handles import Either, Handle
-from oarlock.library.named.client.job_level import require_jobs
 from oarlock.library.named.state.structures import Structures
 
 V = TypeVar("V")
@@ -20,7 +19,6 @@ class ChannelCalls(Handle, Generic[V]):
     async def broadcast(self, message: V) -> int:
         """Send a message to all current subscribers, and return their number."""
         encoded = self._encode(message)
-        await require_jobs(self._requests, "a broadcast")
         return await self._requests.submit(Structures.channel_broadcast, self.name, encoded)
 
     def _item(self, stored: bytes) -> V:

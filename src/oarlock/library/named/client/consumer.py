@@ -44,7 +44,6 @@ from oarlock.library.named.client.delivery import Holder
 from oarlock.library.named.client.delivery import Source as Source
 from oarlock.library.named.client.failures import error_text, this_worker
 from oarlock.library.named.client.handles import Either
-from oarlock.library.named.client.job_level import require_jobs
 from oarlock.library.named.client.named_job import report_of
 from oarlock.library.named.client.queue_handles import QueueCalls
 from oarlock.library.named.state.job_messages import (
@@ -109,7 +108,7 @@ class ConsumerCalls(Generic[V]):
         self._process = os.getpid()
         self._lease = self._new_lease()
         self._queues: dict[str, Source[V]] = {}
-        self._choosing = ConsumerQueues(self._loop.time)
+        self._choosing = ConsumerQueues()
         self._channels: dict[str, Source[V]] = {}
         self._held: dict[int, Delivery[V]] = {}
         """The jobs that have not been settled, by token. They include those of lost leases."""
@@ -537,7 +536,6 @@ class ConsumerCalls(Generic[V]):
         for source in sources:
             self._sources_like(source)[source.name] = source
         check_sources(max(len(self._queues), len(self._channels)))
-        await require_jobs(self._requests, "a consumer")
         for name in self._queues:
             await self._check_kind(name)
         await relay(self._loop, self._start)

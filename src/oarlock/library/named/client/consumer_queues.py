@@ -7,13 +7,12 @@ first learns from its member which of them have jobs, and names only those.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Collection, Coroutine
 from typing import Any, NamedTuple
 
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.errors import UsageError
 from oarlock.library.long_polls import digest, ready_queues_call
 from oarlock.library.named.client.consumer_lease import ConsumerLease
 from oarlock.library.named.state.structures import Structures
@@ -23,8 +22,6 @@ from oarlock.machine.values.calls import encode_query
 
 FEW = 32
 """Naming this many queues in vain costs less than asking which of them have jobs."""
-_REFUSED_SECONDS = 60.0
-"""After this long, a consumer tries again whether its member can wait for several queues."""
 _NO_QUEUES, _NO_NEWS = digest(msgspec.msgpack.encode([])), digest(msgspec.msgpack.encode(False))
 _decode_names = msgpack_decoder(list[str]).decode
 
@@ -48,18 +45,16 @@ class ConsumerQueues:
         last_tokens: The token of the latest job from each queue. The queue with the lowest has the next turn.
     """
 
-    def __init__(self, clock: Callable[[], float]) -> None:
+    def __init__(self) -> None:
         self.order: tuple[str, ...] = ()
         self.last_tokens: defaultdict[str, int] = defaultdict(int)
-        self._clock = clock
-        self._refused_until = 0.0
 
     def waits(
         self, requests: Requests[Any], names: list[str], lease: ConsumerLease, seconds: float
     ) -> list[Wait]:
-        """Return the waits for jobs and messages, of which only a member of 0.4 needs more than one."""
+        """Return the wait for jobs and messages, or none if there is nothing to wait for."""
         cursors = lease.cursors.copy()
-        if len(names) + bool(cursors) > 1 and self._clock() >= self._refused_until:
+        if len(names) + bool(cursors) > 1:
             return [self._wait_for_all(requests, names, lease.id, cursors, seconds)]
         waits: list[Wait] = [_wait_for_jobs(requests, name, seconds) for name in names]
         return [*waits, _wait_for_news(requests, lease.id, cursors, seconds)] if cursors else waits
@@ -76,11 +71,7 @@ class ConsumerQueues:
         if cursors:
             news = encode_query(requests.machine, Structures.consumer_has_news, (consumer, cursors), {})
         call = ready_queues_call(sorted(names), news, _NO_NEWS)  # Equal lists are cheaper for the member.
-        try:
-            encoded = await requests._access.wait(call, _NO_QUEUES, True, min(seconds, WAIT_SECONDS))
-        except UsageError as error:
-            self._note_refusal(error)
-            return []
+        encoded = await requests._access.wait(call, _NO_QUEUES, True, min(seconds, WAIT_SECONDS))
         return None if encoded is None else _decode_names(encoded)
 
     async def choose_among_many(
@@ -93,16 +84,10 @@ class ConsumerQueues:
         """
         if not count:
             return Choice([], True)
-        if self._clock() < self._refused_until:
-            return Choice(self.in_order(names), True)
         ready = woken
         if self.order or not woken:  # A wait is not linearizable, so it may have missed a preferred queue.
-            try:
-                call = ready_queues_call(sorted(names))
-                encoded = await requests._access.wait(call, b"", False, requests.timeout)
-            except UsageError as error:
-                self._note_refusal(error)
-                encoded = None
+            call = ready_queues_call(sorted(names))
+            encoded = await requests._access.wait(call, b"", False, requests.timeout)
             if encoded is None:
                 return Choice(self.in_order(names), True)
             ready = [*_decode_names(encoded), *woken]
@@ -116,12 +101,6 @@ class ConsumerQueues:
         if not self.order:
             return in_turn
         return list(dict.fromkeys([*[name for name in self.order if name in names], *in_turn]))
-
-    def _note_refusal(self, error: UsageError) -> None:  # compat-peer: 0.4
-        """Fall back on one wait for each queue if the member lacks the call. Raise any other error."""
-        if error.code != "unknown_query":
-            raise error
-        self._refused_until = self._clock() + _REFUSED_SECONDS
 
 
 async def _wait_for_jobs(requests: Requests[Any], name: str, seconds: float) -> list[str] | None:

@@ -28,19 +28,13 @@ from typing import (
     overload,
 )
 
-import msgspec
-
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
-from oarlock.library.named.client.job_level import require_level
 from oarlock.library.named.client.values import values_of
 from oarlock.library.named.state.registry import check_name
 from oarlock.library.named.state.structures import Structures, check_keys
 from oarlock.library.recipes.watch import QueryWatch
 from oarlock.library.requests import Requests
-from oarlock.machine.declare import level_of
-from oarlock.machine.levels import Since
-from oarlock.machine.values.calls import decode_call, encode_decoded, spec_of_command
 from oarlock.machine.values.results import UnreadableResult
 
 Arguments = TypeVarTuple("Arguments")
@@ -203,36 +197,10 @@ class Named(Handle):
         return self._with(self._requests._with(self._requests.machine, ""))
 
     def _submit(self, command: Callable[[Structures, str, *Arguments], R], *args: *Arguments) -> Awaitable[R]:
-        """Submit a command on this structure. Raises `WrongVersion` below the command's feature level."""
-        if level_of(command):
-            return self._if_enabled(self._requests.submit, command, args)
         return self._requests.submit(command, self.name, *args)
 
     def _query(self, query: Callable[[Structures, str, *Arguments], R], *args: *Arguments) -> Awaitable[R]:
-        """Like `_submit`, for a query."""
-        if level_of(query):
-            return self._if_enabled(self._requests.query, query, args)
         return self._requests.query(query, self.name, *args)
-
-    async def _if_enabled(self, send: Callable[..., Awaitable[R]], method: Callable[..., R], args: Any) -> R:
-        call = method.__name__.removeprefix(f"{self._kind}_")
-        await require_level(self._requests, level_of(method), f"`{call}`")
-        return await send(method, self.name, *args)
-
-    def _write(
-        self, values: Iterable[bytes], command: Callable[[Structures, str, *Arguments], R], *args: *Arguments
-    ) -> Awaitable[R]:
-        """Like `_submit`, for a command that stores values, and that a cluster without tags also accepts."""
-        if level_of(command) >= Since.TAGS or not any(map(self._values.has_tags, values)):
-            return self._submit(command, *args)
-        # compat-level: 2 has to refuse the values. Members cannot see the tags in them, so the call says so.
-        requests = self._requests
-        if requests._fail_fast:
-            requests._check_outage()
-        spec = spec_of_command(command, requests.machine)
-        call = decode_call(spec.encode(requests._prefix, (self.name, *args), {}))
-        data = encode_decoded(msgspec.structs.replace(call, tagged=True))
-        return requests._access.submit(data, spec.results.decode, requests.timeout)
 
     async def _pages(
         self, query: Callable[[Structures, str, str, str], tuple[R, str | None]], prefix: str
@@ -311,26 +279,22 @@ class DictCalls(KeyCalls, Generic[V]):
         With `keep_ttl`, a key that has a TTL keeps it, and `ttl` only applies to any other.
         """
         encoded = self._encode(value)
-        if keep_ttl:
-            await require_level(self._requests, Since.TTL_COMMANDS, "`keep_ttl`")
         if self._values.is_outdated:
             await self._check_overwrite(key, value)
         command = Structures.dict_set_keeping_ttl if keep_ttl else Structures.dict_set
-        await self._write([encoded], command, key, encoded, in_seconds(ttl))
+        await self._submit(command, key, encoded, in_seconds(ttl))
 
     @Either
     async def setdefault(self, key: str, value: V, ttl: Duration | None = None) -> V:
         """Return the value of a key. If the key is missing, first set it with this TTL."""
         encoded = self._encode(value)
         return self._read(
-            await self._write([encoded], Structures.dict_setdefault, key, encoded, in_seconds(ttl)), value
+            await self._submit(Structures.dict_setdefault, key, encoded, in_seconds(ttl)), value
         )
 
     @Either
     async def replace(self, key: str, expected: V | None, value: V | None, *, keep_ttl: bool = False) -> bool:
         """Store `value` if the key's value equals `expected`, and return whether it did. None: no key."""
-        if keep_ttl:
-            await require_level(self._requests, Since.TTL_COMMANDS, "`keep_ttl`")
         stored = None if expected is None else self._values.encode(expected, self.name)
         while not await self._replace(key, stored, value, keep_ttl):
             # Members compare bytes, but an equal value may have another encoding. The read cannot be stale.
@@ -346,7 +310,7 @@ class DictCalls(KeyCalls, Generic[V]):
         encoded = {key: self._encode(value) for key, value in items.items()}
         for key, value in dict(items).items() if self._values.is_outdated else ():
             await self._check_overwrite(key, value)
-        await self._write(encoded.values(), Structures.dict_update, encoded)
+        await self._submit(Structures.dict_update, encoded)
 
     @Either
     async def pop(self, key: str, default: V | None = None) -> V | None:
@@ -386,7 +350,7 @@ class DictCalls(KeyCalls, Generic[V]):
     def _replace(self, key: str, stored: bytes | None, value: V | None, keep_ttl: bool) -> Awaitable[bool]:
         command = Structures.dict_replace_keeping_ttl if keep_ttl else Structures.dict_replace
         encoded = None if value is None else self._encode(value)
-        return self._write([encoded] if encoded else [], command, key, stored, encoded)
+        return self._submit(command, key, stored, encoded)
 
     async def _check_overwrite(self, key: str, value: V) -> None:
         """Raise `WrongVersion` if a value would replace one that has fields which the type lacks.

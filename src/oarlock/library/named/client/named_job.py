@@ -12,7 +12,6 @@ import msgspec
 from oarlock.batteries.queue import Task
 from oarlock.errors import LockLost, UsageError
 from oarlock.library.named.client.failures import error_text, this_worker
-from oarlock.library.named.client.job_level import has_jobs
 from oarlock.library.named.state.job_messages import Report
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.recipes.job import Job
@@ -42,12 +41,8 @@ class NamedSource(JobSource[Requests[Structures]]):
         return handle.query(Structures.queue_waiting, self.name)
 
     async def take(self, handle: Requests[Structures], ttl: float, attempts: int | None) -> Task[Any] | None:
-        task: Any
-        if await has_jobs(handle):
-            worker = this_worker(handle._access)
-            task = await handle.submit(Structures.queue_take, self.name, ttl, attempts, worker)
-        else:  # compat-level: 2
-            task = await handle.submit(Structures.queue_get, self.name, ttl, attempts)
+        worker = this_worker(handle._access)
+        task: Any = await handle.submit(Structures.queue_take, self.name, ttl, attempts, worker)
         if task is None:
             return None
         try:
@@ -67,15 +62,7 @@ class NamedSource(JobSource[Requests[Structures]]):
             case "refund":
                 return handle.submit(Structures.queue_give_back, self.name, token, verdict.delay, True)
             case "retry" | "bury":
-                return self._report_failure(handle, token, verdict)
-
-    async def _report_failure(self, handle: Requests[Structures], token: int, verdict: Verdict) -> bool:
-        if await has_jobs(handle):
-            return await handle.submit(Structures.job_report, report_of(self.name, token, 0, verdict))
-        # compat-level: 2, which records no errors
-        if verdict.outcome == "bury":
-            return await handle.submit(Structures.queue_bury, self.name, token)
-        return await handle.submit(Structures.queue_give_back, self.name, token, verdict.delay)
+                return handle.submit(Structures.job_report, report_of(self.name, token, 0, verdict))
 
 
 class _Acknowledgement(enum.Enum):

@@ -9,7 +9,6 @@ from typing import Generic, TypeVar, get_args
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.named.client.handles import Either, EitherIterator, Named
-from oarlock.library.named.client.job_level import has_jobs, require_jobs
 from oarlock.library.named.client.named_job import NamedJob, NamedSource
 from oarlock.library.named.state.job_info import JobInfo, describe
 from oarlock.library.named.state.job_messages import Page, check_keys
@@ -32,7 +31,7 @@ class QueueCalls(Named, Generic[V]):
 
     @Either
     async def put(self, item: V, *, delay: Duration = 0.0, priority: int = 0, key: str | None = None) -> int:
-        """Add a job, and return its ID; 0 in a cluster that has not enabled the features of 0.4.
+        """Add a job, and return its ID.
 
         Args:
             delay: When the job becomes available.
@@ -43,10 +42,6 @@ class QueueCalls(Named, Generic[V]):
         encoded = self._encode(item)
         if key is not None:
             check_keys([key], 1)
-            await require_jobs(self._requests, "a job's key")
-        elif not await has_jobs(self._requests):  # compat-level: 2
-            await self._write([encoded], Structures.queue_put, encoded, priority, *later)
-            return 0
         return await self._requests.submit(Structures.queue_add, self.name, encoded, key, priority, *later)
 
     @Either
@@ -60,7 +55,6 @@ class QueueCalls(Named, Generic[V]):
     ) -> list[int]:
         """Add up to 1,000 jobs, all or none, and return their IDs. `keys` has one key for each: see `put`."""
         batch = self._batch(items, keys)
-        await require_jobs(self._requests, "put_many")
         return await self._requests.submit(
             Structures.queue_add_all, self.name, *batch, priority, in_seconds(delay)
         )
@@ -73,7 +67,6 @@ class QueueCalls(Named, Generic[V]):
         """
         if state not in get_args(JobState):
             raise UsageError(f"the state of a job is one of {get_args(JobState)}, not {state!r:.50}")
-        await require_jobs(self._requests, "a list of jobs")
         page: Page = await self._query(Structures.queue_jobs, state, None)
         yield self._describe(page)
         while page.next is not None:
@@ -83,7 +76,6 @@ class QueueCalls(Named, Generic[V]):
     @Either
     async def job(self, id: int) -> JobInfo[V] | None:
         """Return the job with this ID, or None if it has ended."""
-        await require_jobs(self._requests, "a job's ID")
         return next(iter(self._describe(await self._query(Structures.queue_job, id))), None)
 
     @Either

@@ -23,9 +23,8 @@ from oarlock.library.named.client.handles import (
 from oarlock.library.named.state.steps import LoggedStep, check_count
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
-from oarlock.machine.declare import kind_of, level_of
+from oarlock.machine.declare import kind_of
 from oarlock.machine.encoding.copying import deep_copy
-from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import MethodSignature, spec_of
 from oarlock.machine.values.results import UnreadableResult
 
@@ -109,14 +108,12 @@ class Plan(msgspec.Struct):
     """The steps that a transaction has collected.
 
     Attributes:
-        level: The feature level that the steps need.
         checks: Raise `WrongVersion` if a step would erase unknown fields. They run before each attempt.
     """
 
     machine: Structures
     is_open: bool = False
     writes: bool = False
-    level: int = Since.TRANSACTIONS
     steps: list[Pending] = []
     checks: list[Callable[[], Awaitable[None]]] = []
 
@@ -130,7 +127,6 @@ class Plan(msgspec.Struct):
         spec = spec_of(method, self.machine)
         self.steps.append(Pending(Step(text), spec, LoggedStep(spec.encode("", args, {})), convert))
         self.writes |= kind_of(method) == "command"
-        self.level = max(self.level, level_of(method))
         return self.steps[-1].step
 
     def require(

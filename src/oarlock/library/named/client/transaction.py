@@ -21,7 +21,6 @@ from oarlock.errors import ConditionFailed, RequestError, UsageError
 from oarlock.library.durations import Duration
 from oarlock.library.named.client.channel_handles import ChannelCalls
 from oarlock.library.named.client.handles import CounterCalls, DictCalls, Named, SetCalls
-from oarlock.library.named.client.job_level import require_level
 from oarlock.library.named.client.queue_handles import QueueCalls
 from oarlock.library.named.client.queue_steps import ChannelSteps, QueueSteps
 from oarlock.library.named.client.step_handles import (
@@ -128,7 +127,6 @@ class TransactionCalls:
         return error is None and bool(self._plan.steps)
 
     async def _commit(self) -> None:
-        await require_level(self._requests, self._plan.level, "a transaction")
         while True:
             for check in self._plan.checks:
                 await check()

@@ -17,7 +17,6 @@ from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.details import Details, details_of, with_details
 from oarlock.machine.encoding.losses import Cause
 from oarlock.machine.encoding.losses import Loss as FieldLoss
-from oarlock.machine.encoding.reader import ENCODED_TAG
 from oarlock.machine.encoding.type_tree import Kind, tree_of, with_subclasses
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.encoding.warnings import warn_once
@@ -116,10 +115,6 @@ class Values:
             if details is None and not passed.is_exact:
                 details = details_of(value, passed.received)
         return msgspec.msgpack.encode(StoredValue(msgspec.Raw(passed.encoded), written, details))
-
-    def has_tags(self, encoded: bytes) -> bool:
-        """Whether an encoded value needs feature level 3, because Oarlock 0.3 would ignore its tags."""
-        return ENCODED_TAG in encoded and self._gate.codec.has_tags(decode_stored(encoded).value)
 
     def decode(self, encoded: bytes, name: str, retired: Collection[str] = ()) -> Any:
         try:

@@ -160,7 +160,7 @@ class Structure:
         if self.level >= Since.COUNTS_SCHEMAS_ONCE:
             first = (*header, len(schemas), self.budget)
             return (first,), sorted(schemas.values()), frozen.items, deadlines.items()
-        # compat-level: 2, at which each value in a snapshot has its schema.
+        # compat-data: 0.3, in which each value in a snapshot has its schema.
         items, complete = frozen.items, partial(completed, schemas=schemas)
         if schemas:
             items = (self._convert(each, complete) for each in frozen.items)

@@ -25,7 +25,7 @@ def operation(
         touches: What a command changes, or a query reads, so that a member wakes only the watches that it
             concerns. It is usually one of the functions in this module.
         since: The feature level that has introduced the method, as a rule of `Since`. Below that level,
-            handles raise `WrongVersion`, and members accept neither the command nor the step.
+            members accept neither the command nor the step.
         step: Whether a transaction may call the method. With True, the method is its own rehearsal, and gets
             a `Draft` as `self`. So it may use nothing of `self` but `_change_keys` and `_read_keys`.
     """

@@ -217,7 +217,7 @@ class QueueKind(Structure):
         rows = super().rows(name, battery, reading)
         if self.level >= Since.JOBS:
             return rows
-        header, entries, deadlines = rows  # compat-level: 2, at which an entry has no field for a history.
+        header, entries, deadlines = rows  # compat-data: 0.3, in which an entry has no field for a history.
         return header, (msgspec.structs.astuple(each)[:-1] for each in entries), deadlines
 
     def _value_of(self, item: JobEntry) -> bytes:

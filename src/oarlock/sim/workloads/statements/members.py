@@ -18,7 +18,7 @@ from unittest.mock import patch
 import msgspec
 
 from oarlock.errors import CommandFailed, IncompatibleCode, UsageError
-from oarlock.library.versions.features import Features
+from oarlock.library.versions import features
 from oarlock.machine import Command, Machine, StateMachine
 from oarlock.machine.backends.entries import (
     EXECUTED_PREFIX,
@@ -28,7 +28,7 @@ from oarlock.machine.backends.entries import (
     decode_fragment,
 )
 from oarlock.machine.execution.on_leader.executor import Batch
-from oarlock.machine.levels import Since
+from oarlock.machine.levels import LEVEL, Since
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import NewerVersion
 from oarlock.runtime import runtime, sequencer
@@ -105,7 +105,7 @@ class LedgerMembers(BuildMembers):
 
     Args:
         has_builds: Whether the members get ``build=``. By default, the seed decides.
-        begins_old: Whether each member runs the commands until an operator calls `upgrade`. Likewise.
+        begins_old: Whether each member runs the commands until a client ends that. Likewise.
 
     Attributes:
         logs_statements: Whether any member has applied the feature level at which commands may be random.
@@ -137,7 +137,7 @@ class LedgerMembers(BuildMembers):
         self._releases = ["first", *random.sample([*LEDGERS][1:], random.choice((1, 2, 5)))]
         self.deployer.builds = self._releases
         if self._begins_old:
-            changes += (Features, "_common_level", lambda _: Since.BUILDS), (Ledger, "schema", PLAIN_SCHEMA)
+            changes += (features, "LEVEL", Since.BUILDS), (Ledger, "schema", PLAIN_SCHEMA)
             self.deployer.builds = ["first", "second"]  # The upgrades are random, so they have to wait.
         with ExitStack() as stack:
             for owner, name, value in changes:
@@ -174,6 +174,7 @@ class LedgerMembers(BuildMembers):
             return await process.call(Ledger.latest, (), timeout)
         if request == UPGRADE:
             await frontend.wait_for_leader(timeout)
+            vars(features)["LEVEL"] = LEVEL  # From now on, the members try to convert the database.
             return await frontend.features.upgrade(timeout)
         call = decode_call(request.data)
         decode = frontend.reads.methods.decoder(call.name)
