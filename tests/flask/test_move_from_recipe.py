@@ -46,7 +46,7 @@ with Replica(machine, **options) as replica:
     if end == "crash":  # The next start finds a snapshot, and a command after it.
         replica.snapshot()
         replica.submit(Notes.save, "logged")
-    [(revision,)] = machine.db.execute("select * from alembic_version")
+    [(revision,)] = machine.db._store.copy.execute("select * from alembic_version", ())
     report = replica.query(Notes.titles), revision, list(machine.db._warnings.values())
     print(json.dumps(report), flush=True)
     if end == "crash":

@@ -21,7 +21,6 @@ from oarlock import CommandFailed, UsageError
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.execution.on_leader.executor import Sender
 from oarlock.machine.versions import encode_switch
-from oarlock.monitoring.doctor import diagnose
 from oarlock.sqlalchemy import engine
 from oarlock.sqlite.calls import run_call
 from tests.polling import PATIENCE, until
@@ -314,73 +313,6 @@ def test_an_object_from_a_dropped_session_stays_readable(first: Any) -> None:
     assert held[-1].cents == 100
 
 
-@pytest.mark.parametrize(
-    "write", [sa.text("/* nightly */ delete from accounts"), sa.delete(Account).returning(Account.name)]
-)
-def test_a_write_through_another_engine_in_autocommit_mode_gets_a_warning(write: Any, caplog: Any) -> None:
-    Base.metadata.create_all(other := sa.create_engine("sqlite://", isolation_level="AUTOCOMMIT"))
-
-    class Bank(bank_with(), version=2):
-        @oarlock.command
-        def stray(self, writes: bool) -> None:
-            connection.execute(write if writes else sa.select(Account)).close()
-
-    with other.connect() as connection:
-        connection.execute(sa.insert(Account).values(name="eve", cents=1))
-        for writes in (False, True):
-            Bank().stray(writes)
-            assert ("Bank.stray has committed through another engine" in caplog.text) == writes
-    other.dispose()
-
-
-@pytest.mark.parametrize("isolation_level", ["SERIALIZABLE", "AUTOCOMMIT"])
-@pytest.mark.parametrize(
-    "read",
-    [
-        lambda connection: connection.scalar(sa.select(Account)),
-        lambda connection: connection.scalar(sa.select(sa.select(Account).cte())),
-        lambda connection: connection.scalar(sa.text("/* to update\nthe cache */ -- daily\n SELECT 1")),
-        lambda connection: connection.scalar(sa.text("-- update\nwith one as (select 1) select * from one")),
-        lambda connection: sa.inspect(connection).has_table("missing"),
-        lambda connection: sa.MetaData().reflect(connection),
-    ],
-)
-def test_a_commit_through_another_engine_gets_no_warning_if_it_has_only_read(
-    read: Any, isolation_level: str, caplog: Any
-) -> None:
-    Base.metadata.create_all(other := sa.create_engine("sqlite://", isolation_level=isolation_level))
-
-    class Bank(bank_with(), version=2):
-        @oarlock.command
-        def stray(self, writes: bool) -> None:
-            with other.begin() as connection:
-                connection.execute(sa.delete(Account)) if writes else read(connection)
-
-    for writes in (False, True):
-        Bank().stray(writes)
-        assert ("Bank.stray has committed through another engine" in caplog.text) == writes
-    other.dispose()
-
-
-@pytest.mark.parametrize(
-    "write", ["pragma user_version = 3", "pragma main.user_version(3)", "/* select */ create table t (a)"]
-)
-def test_a_write_through_another_engine_gets_a_warning_even_if_it_resembles_a_read(
-    write: str, caplog: Any
-) -> None:
-    other = sa.create_engine("sqlite://")
-
-    class Bank(bank_with(), version=2):
-        @oarlock.command
-        def stray(self) -> None:
-            with other.begin() as connection:
-                connection.exec_driver_sql(write)
-
-    Bank().stray()
-    assert "Bank.stray has committed through another engine" in caplog.text
-    other.dispose()
-
-
 def test_two_calls_that_use_one_session_at_once_are_refused() -> None:
     has_debited, may_commit = threading.Event(), threading.Event()
 
@@ -443,16 +375,8 @@ def test_an_exception_at_any_point_leaves_nothing_for_the_next_command(ending: A
 
 
 @pytest.mark.slow
-async def test_a_cluster_keeps_nothing_and_names_a_command_that_uses_another_engine(
-    tmp_path: Path, caplog: Any
-) -> None:
-    other = sa.create_engine(f"sqlite:///{tmp_path}/old.db", poolclass=sa.NullPool)
-
-    class Bank(bank_with(expire_on_commit=False), version=2):
-        @oarlock.command
-        def stray(self) -> None:
-            Base.metadata.create_all(other)
-
+async def test_a_cluster_keeps_nothing(tmp_path: Path) -> None:
+    Bank = bank_with(expire_on_commit=False)
     async with AsyncExitStack() as stack:
         replicas = await Cluster(tmp_path, stack).start_three(Bank)
         for count, member in enumerate(replicas * 2):
@@ -462,11 +386,6 @@ async def test_a_cluster_keeps_nothing_and_names_a_command_that_uses_another_eng
                 await replicas[0].submit(Bank.run, [DEBIT, RAISE])
             await replicas[1].submit(Bank.run, [["add", "ann", 1], COMMIT])
             assert [await each.query(Bank.read, [LOOK]) for each in replicas] == [[101 + count]] * 3
-        assert "another engine" not in caplog.text
-        await replicas[1].submit(Bank.stray)
-        warning = f"Bank.stray has committed through another engine (sqlite:///{tmp_path}/old.db)"
-        assert warning in caplog.text
-        await until(lambda: warning in str(diagnose({each.name: each.status() for each in replicas})))
 
 
 @pytest.mark.slow

@@ -186,7 +186,7 @@ async def test_a_crash_at_each_step_of_an_installation(
     for image in [*crashes.images(), tmp_path / "c"]:
         payments = 1 + any(int(each.stem, 16) >= covered for each in image.glob("snapshots/*.snap"))
         alone = await cluster.start(Bank, "c", "abc", data_dir=image)
-        assert alone.machine.balances() == balances_after(payments), image
+        assert alone.peek(Bank.balances) == balances_after(payments), image
         await close_without_snapshot(alone)
         seen.add(payments)
     assert seen == {1, 2}

@@ -198,7 +198,9 @@ async def test_a_member_with_other_rows_is_repaired(cluster: Cluster, caplog: An
         wrong.machine.db.execute, "update accounts set cents = 7 where name = 'eve'"
     )
     await first.submit(Bank.transfer, "ann", "bob", 5)
-    await until(lambda: wrong.machine.balances() == {"ann": 990, "bob": 1010, "eve": 1000})
+    await until(
+        lambda: wrong._adapter.backend.read(wrong.machine.balances) == {"ann": 990, "bob": 1010, "eve": 1000}
+    )
     assert "in accounts" in caplog.text
 
 
@@ -223,8 +225,8 @@ async def test_a_new_build_takes_the_tables_over_and_migrates_them(cluster: Clus
     await replicas[2].submit(Bank.transfer, "ann", "bob", 5)
     for each in replicas:
         assert await each.query(Bank.last_id) == 3
-        rows = each.machine.db.execute("select cents, version from audit order by id").fetchall()
-        assert rows == [(5, 1), (5, 1), (10, 2)]
+        rows = each._adapter.backend.rows()["audit"]
+        assert [(cents, version) for *_, cents, _, version in rows] == [(5, 1), (5, 1), (10, 2)]
 
 
 async def test_a_starved_member_advises_a_process_of_its_own(

@@ -16,10 +16,11 @@ from sqlalchemy import Engine, NullPool
 from sqlalchemy.event import registry
 
 from oarlock.errors import UsageError
-from oarlock.sqlalchemy.dbapi import DRIVER, Connection
+from oarlock.sqlalchemy.dbapi import Connection
 from oarlock.sqlalchemy.engines import NO_DATABASE, URL, Dialect
 from oarlock.sqlite.calls import running_call
 from oarlock.sqlite.machine import SqliteMachine, behind
+from oarlock.sqlite.other_databases import DRIVER
 from oarlock.sqlite.store import Store
 
 _NOT_NEEDED = frozenset({"timeout", "check_same_thread", "cached_statements"})

@@ -83,6 +83,7 @@ class FlaskMachine(SqliteMachine):
 
     def __oarlock_start__(self, *, is_member: bool) -> None:
         check_outside_factory()
+        super().__oarlock_start__(is_member=is_member)
         # Call the factory now, so that a wrong setting fails the start, and no query has to wait for it.
         if is_member:
             application_of(self)

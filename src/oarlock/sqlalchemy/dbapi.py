@@ -18,11 +18,10 @@ from oarlock.sqlite.connection import Cursor as Result
 from oarlock.sqlite.machine import Database, Parameters
 from oarlock.sqlite.savepoints import Savepoint, Savepoints
 from oarlock.sqlite.schema import find_tokens, statements_in
-from oarlock.sqlite.statements import dropped_by, examine
+from oarlock.sqlite.statements import dropped_by, examine, looked_up
 from oarlock.sqlite.store import Store
 from oarlock.sqlite.volatile import NEEDS_UPGRADE
 
-DRIVER = "oarlock"
 _NO_RESULT = Result((), None)
 _LEGACY_TRANSACTION_CONTROL = -1
 _CONTROL = re.compile(r"(begin( deferred| immediate| exclusive)?|commit|end|rollback)( transaction)?")
@@ -130,7 +129,7 @@ class Connection:
         """Begin a transaction if a statement needs one, and return where to run the statement."""
         statement = examine(sql)
         if (statement.may_write or statement.verb == "savepoint") and (savepoints := self._savepoints()):
-            if not self._store.copy.writer.volatile.is_allowed:  # compat-level: 4
+            if not self._store.copy.writer.volatile.is_allowed:  # compat-data: 0.7
                 raise UsageError(f"SQLAlchemy cannot write yet, because {NEEDS_UPGRADE}")
             is_definition = statement.changes_schema or statement.verb == "pragma"
             if self._transaction is not None:
@@ -224,14 +223,15 @@ class Cursor:
         if self.connection.control(sql):
             return self
         try:
-            return self._show(self.connection.database_for(sql).execute(sql, _adapted(parameters)))
+            return self._show(self.connection.database_for(sql).execute(sql, _adapted(sql, parameters)))
         finally:  # A SAVEPOINT that fails must not leave its transaction open either.
             self.connection.commit_if_released()
 
     def executemany(self, sql: str, rows: Iterable[Parameters]) -> Self:
         self._check_open()
         self._show(_NO_RESULT)
-        return self._show(self.connection.database_for(sql).executemany(sql, map(_adapted, rows)))
+        adapted = (_adapted(sql, each) for each in rows)
+        return self._show(self.connection.database_for(sql).executemany(sql, adapted))
 
     def executescript(self, script: str) -> Self:
         self._check_open()
@@ -277,8 +277,9 @@ class Cursor:
         self.connection.check_open()
 
 
-def _adapted(parameters: Parameters) -> Parameters:
+def _adapted(sql: str, parameters: Parameters) -> Parameters:
     """Convert dates as `sqlite3` does by default. SQLAlchemy relies on that for untyped parameters."""
     if isinstance(parameters, Mapping):
-        return dict(zip(parameters, _adapted([*parameters.values()]), strict=True))
+        used = looked_up(parameters, examine(sql).keys)
+        return dict(zip(used, _adapted(sql, [*used.values()]), strict=True))
     return tuple([str(each) if isinstance(each, date) else each for each in parameters])

@@ -8,8 +8,9 @@ from weakref import WeakKeyDictionary
 
 from oarlock.errors import UsageError
 from oarlock.machine.versions import declared_by
-from oarlock.sqlalchemy.dbapi import DRIVER, Connection
+from oarlock.sqlalchemy.dbapi import Connection
 from oarlock.sqlite.machine import Database, SqliteMachine, behind
+from oarlock.sqlite.other_databases import DRIVER
 
 try:
     from sqlalchemy import Engine, NullPool, QueuePool, create_engine
@@ -18,7 +19,6 @@ try:
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
     from oarlock.sqlalchemy.models import ModelCheck
-    from oarlock.sqlalchemy.other_engines import watch_other_engines
     from oarlock.sqlalchemy.sessions import note_engine, note_statement, watch_sessions
     from oarlock.sqlalchemy.skipped_listeners import warn_of_skipped_listeners
 except ImportError as error:
@@ -37,7 +37,7 @@ _engines: WeakKeyDictionary[Database, Engine] = WeakKeyDictionary()
 def engine(machine: SqliteMachine) -> Engine:
     """Return the SQLAlchemy engine for the database of a state machine.
 
-    Commands and upgrades can write through it, and other code can only read. Its transactions are
+    Commands and upgrades can write through it, and queries can read. Its transactions are
     savepoints, so an exception still undoes the whole command::
 
         @oarlock.command
@@ -134,4 +134,3 @@ class Dialect(SQLiteDialect_pysqlite):
 # The entry point is missing if Oarlock is not installed, but only on the path.
 registry.register("sqlite.oarlock", __name__, "Dialect")
 watch_sessions()
-watch_other_engines()

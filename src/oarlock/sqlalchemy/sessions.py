@@ -24,9 +24,9 @@ from sqlalchemy.orm import Session, SessionTransaction
 from oarlock.errors import UsageError
 from oarlock.machine.encoding.table_models import tables_in
 from oarlock.sqlalchemy import kept_objects
-from oarlock.sqlalchemy.dbapi import DRIVER
 from oarlock.sqlalchemy.edits import Edits
 from oarlock.sqlite.calls import Call, running_call
+from oarlock.sqlite.other_databases import DRIVER
 from oarlock.sqlite.statements import examine
 
 _log = logging.getLogger("oarlock.library")

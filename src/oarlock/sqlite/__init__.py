@@ -7,6 +7,8 @@ a statement does) and `rules` (which SQL is refused). The other modules, by thei
 - **Commands.** The leader runs each of its `calls` in a transaction of `drafts`, and `writer` notes the
   statements in a `recording`, or a large one in a `spool`. `epilogues`, `deferred_keys` and `written_tables`
   end a command, and `interrupter` ends a slow one. `statement_log` replays it on every member.
+- **Hooks in other libraries** find their command through `commands`. `other_databases` refuses its writes
+  elsewhere.
 - **Equal replays.** `volatile`, `clock_guards`, `savepoints`, `full_text` and `returned_rows` make SQL's
   features give the same rows on all members.
 - **Reading beside commands.** `pin` keeps one state for a slow query, `capture` copies it for a snapshot, and

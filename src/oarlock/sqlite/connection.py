@@ -211,7 +211,8 @@ class Connection:
 
     def execute(self, sql: str, parameters: Any, *, at_once: bool = False) -> Cursor:
         """Run a statement of the application. Its rows are read on demand, unless `at_once` is true."""
-        statement, parameters = examine(sql), plain_parameters(parameters)
+        statement = examine(sql)
+        parameters = plain_parameters(parameters, None if self._rules.runs_everywhere else statement.keys)
         cursor, source = self._start(statement, parameters), (statement.sql, parameters)
         if cursor.description is not None and not statement.has_returning:
             if at_once:

@@ -58,7 +58,7 @@ _IMMUTABLE = (
 
 
 class Database:
-    """The database of a `SqliteMachine`. Commands can change it, and other code can only read it."""
+    """The database of a `SqliteMachine`. Commands and upgrades can change it, and queries can read it."""
 
     __slots__ = ("__weakref__", "_store", "_warnings")
 
@@ -71,13 +71,14 @@ class Database:
 
         Raises:
             sqlite3.Error: The statement has failed, for example because it violates a constraint.
-            UsageError: The statement would end the transaction, or could differ between members.
+            UsageError: The statement would end the transaction, or could differ between members. On a member,
+                it is also raised in a thread that runs no command, query or upgrade.
         """
-        return (self._store.pinned_here() or self._store.copy).execute(sql, parameters)
+        return self._store.for_this_thread().execute(sql, parameters)
 
     def executemany(self, sql: str, rows: Iterable[Parameters], /) -> Cursor:
         """Run an INSERT, UPDATE or DELETE once for each set of parameters."""
-        return (self._store.pinned_here() or self._store.copy).executemany(sql, rows)
+        return self._store.for_this_thread().executemany(sql, rows)
 
     if not TYPE_CHECKING:
 
@@ -204,6 +205,9 @@ class SqliteMachine(StateMachine, Transactional):
         self.__is_prepared = True
         backend.surprises = self.__database._warnings
         return backend
+
+    def __oarlock_start__(self, *, is_member: bool) -> None:
+        self.__store.is_on_member |= is_member
 
     def __oarlock_in_transaction__(self) -> bool:
         return self.__store.existing is not None and self.__store.existing.is_writing

@@ -19,6 +19,8 @@ _NEVER_WRITE = {
 """The first words of the statements that change no rows by themselves, or are refused."""
 _ALWAYS_BOUND = frozenset({bytes, float, type(None)})
 _NAMED_PARAMETER = re.compile(r"[:@]|(?<![\w$])\$")
+_KEY = re.compile(r"(?:[:@#]|(?<![\w$])\$)((?:[\w$]|[^\0-\x7f]|::)+(?:\([^\s)]*\))?)|\?(\d+)")
+"""A parameter that `sqlite3` looks up in a dictionary, under its name without the first character."""
 _SETS_JOURNAL_MODE = re.compile(r"pragma (main \. )?journal_mode (= \S+|\( \S+ \))")
 _TEXT_WITH_BOOLEAN_DEFAULT = re.compile(
     r"alter .* add (?:column )?+\S+ \w*(?:text|char|clob).* default [( ]*(?:true|false)\b"
@@ -41,6 +43,8 @@ class Statement:
     """Whether it may define what a savepoint cannot contain: a deferred foreign key, or a ROLLBACK."""
     has_returning: bool
     has_named_parameters: bool
+    keys: tuple[str, ...]
+    """Under which keys a dictionary has its parameters."""
     verb: str
     """The first word, in lower case."""
     may_write: bool
@@ -51,6 +55,7 @@ class Statement:
 @lru_cache(CACHED_STATEMENTS)
 def examine(sql: str) -> Statement:
     tokens = find_tokens(sql := str.__str__(sql))
+    keys = [key[1] or key[2] for each in tokens if (key := _KEY.match(sql, each.start()))]
     words = [each[0].lower() for each in tokens] or [""]
     changes_schema, rolls_back = words[0] in ("create", "alter", "drop"), False
     for place, word in enumerate(() if changes_schema else words):
@@ -71,6 +76,7 @@ def examine(sql: str) -> Statement:
         needs_own,
         "returning" in words,
         has_names,
+        tuple(dict.fromkeys(keys)),
         words[0],
         may_write=_may_write(words),
         evaluates_definitions=words[0] in ("alter", "reindex") or (changes_schema and "index" in words[1:3]),
@@ -91,11 +97,14 @@ def dropped_by(sql: str) -> tuple[str, str]:
     return "".join(words[1:2]), name_in(words[-1])
 
 
-def plain_parameters(parameters: Any) -> Sequence[Any] | dict[str, Any]:
+def plain_parameters(parameters: Any, keys: Sequence[str] | None) -> Sequence[Any] | dict[str, Any]:
     """Return parameters that `sqlite3` certainly binds, and as they are.
 
     If it cannot bind a value, it may raise the error of an earlier statement, depending on its cache. And its
     adapters depend on what the process has imported.
+
+    Args:
+        keys: What to look up in a dictionary; None to take all of it.
     """
     if type(parameters) is tuple:  # The usual parameters need no conversion.
         for value in parameters:
@@ -107,10 +116,23 @@ def plain_parameters(parameters: Any) -> Sequence[Any] | dict[str, Any]:
             return parameters
     if isinstance(parameters, (tuple, list, Sequence)):
         return [*map(_plain, parameters)]
-    if isinstance(parameters, Mapping):
+    if isinstance(parameters, Mapping) and keys is not None:
+        return {key: _plain(value) for key, value in looked_up(parameters, keys).items()}
+    if isinstance(parameters, Mapping):  # compat-data: 0.7
         plain = {name: _plain(each) for name, each in parameters.items()}
         return {str.__str__(name): each for name, each in plain.items() if isinstance(name, str)}
     raise UsageError(f"give the parameters as a tuple or a dict, not as {type(parameters).__name__}")
+
+
+def looked_up(parameters: Mapping[str, Any], keys: Sequence[str]) -> dict[str, Any]:
+    """Return the values that a statement uses. If one is missing, `sqlite3` reports that."""
+    found = {}
+    for key in keys:
+        try:
+            found[key] = parameters[key]
+        except LookupError:
+            continue
+    return found
 
 
 def _plain(value: object) -> object:

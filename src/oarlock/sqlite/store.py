@@ -36,6 +36,7 @@ class Store:
     Attributes:
         existing: The working copy, if it has been created.
         pinned: The connections of slow queries, by their thread.
+        is_on_member: Whether a replica has started with it, so that only its methods may use it.
         is_used: Whether a command, an upgrade or a snapshot may have changed the initial state.
         is_provisional: Whether the initial rows have times or random values, which the leader's will replace.
         reverses_rows: Whether commands get rows in the opposite order where SQL promises none.
@@ -46,6 +47,7 @@ class Store:
         self.existing: WorkingCopy | None = None
         self.pinned: dict[int, Connection] = {}
         self.is_used = self.reverses_rows = self._is_closed = self._has_member = self.is_provisional = False
+        self.is_on_member = False
         self.directory: Path | None = None
 
     @property
@@ -64,6 +66,19 @@ class Store:
     def pinned_here(self) -> Connection | None:
         """Return the connection of the slow query that the calling thread runs, if it runs one."""
         return self.pinned.get(threading.get_ident()) if self.pinned else None
+
+    def for_this_thread(self) -> Connection | WorkingCopy:
+        """Return where the application's statements run. Raises `UsageError` outside a member's methods."""
+        if (pinned := self.pinned_here()) is not None:
+            return pinned
+        copy = self.copy
+        if self.is_on_member and not (copy.is_writing or copy.is_reading or copy.runs_command_of_0_7):
+            raise UsageError(
+                f"this thread runs no command, query or upgrade of {self.label}, so it cannot use the "
+                "database, where it would miss the changes of other calls. Let the method itself read the "
+                "rows, and pass them to its threads. Outside the methods, use the replica's `query` or `peek`"
+            )
+        return copy
 
     @property
     def is_running_here(self) -> bool:

@@ -123,7 +123,7 @@ class VolatileFunctions:
     def _date(self, name: str, arguments: tuple[Any, ...], key: str | bytes) -> Any:
         if not (dependency := dependency_of(name, *arguments)):
             return self._keep(key, self._native(name, *arguments))
-        if not self.is_allowed:  # compat-level: 4
+        if not self.is_allowed:  # compat-data: 0.7
             raise UsageError(f"{dependency} in {name}() would differ between members: {NEEDS_UPGRADE}")
         if self._defines:
             raise UsageError(NOT_IN_DEFINITIONS)

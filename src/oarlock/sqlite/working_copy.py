@@ -26,11 +26,13 @@ from typing import Any, TypeVar
 from oarlock.errors import DiskFailure, UsageError
 from oarlock.host.files import discard_tree, replace
 from oarlock.machine.backends.base import Pin
+from oarlock.sqlite.commands import RunningCommand, this_thread
 from oarlock.sqlite.connection import ROWID_TOO_HIGH, Connection, Cursor, code_of, disk_failure
 from oarlock.sqlite.deferred_keys import DeferredKeys
 from oarlock.sqlite.epilogues import RESET, Epilogues
 from oarlock.sqlite.file_check import Extent, FileCheck
 from oarlock.sqlite.migrations import rebuild_computed_indexes, run_upgrade
+from oarlock.sqlite.other_databases import watch_frameworks
 from oarlock.sqlite.resources import Resources
 from oarlock.sqlite.rules import PRIVATE
 from oarlock.sqlite.schema import tables_of
@@ -146,6 +148,11 @@ class WorkingCopy:
     def is_reading(self) -> bool:
         """Whether the calling thread is inside a query."""
         return self._reading_thread == threading.get_ident()
+
+    @property
+    def runs_command_of_0_7(self) -> bool:  # compat-data: 0.7
+        """Whether any thread runs a command that every member runs, and that has to do what it did then."""
+        return self._writing_thread is not None and not self.writer.volatile.is_allowed
 
     @property
     def is_held(self) -> bool:
@@ -375,11 +382,16 @@ class WorkingCopy:
             writer.run(RESET)
         writer.written.reset()
         self._is_reset = False
+        watch_frameworks()
+        command, outer = RunningCommand(writer), this_thread.command
         try:
             self._writing_thread = threading.get_ident()
+            this_thread.command = command if writer.volatile.is_allowed else None  # compat-data: 0.7
             result = writer.call(method, arguments)
+            for check in command.last_checks:
+                check()
         finally:
-            self._writing_thread = None
+            self._writing_thread, this_thread.command = None, outer
             writer.close_cursors()
         writer.check()
         if writer.may_have_new_schema:

@@ -121,7 +121,7 @@ class Writer(Connection):
                 return Cursor((), None)
             self.volatile.begin()
             return super().execute(sql, parameters, at_once=at_once)
-        parameters = plain_parameters(parameters)
+        parameters = plain_parameters(parameters, statement.keys)
         self._prepare(statement, parameters)
         if self.full_text.shadows:
             self.full_text.check(statement.sql)
