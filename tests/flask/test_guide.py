@@ -89,8 +89,10 @@ def test_the_application_moves_into_three_members_and_is_migrated(
     shell: Shell, capfd: pytest.CaptureFixture[str]
 ) -> None:
     # The worker has this listener, too, and would report a member that lacks it.
-    listener = '    db.event.listen(db.session, "before_commit", lambda session: None)\n    return app\n'
-    Path("app.py").write_text(PROGRAMS["app.py"].replace("    return app\n", listener))
+    listener = '    db.event.listen(db.session, "before_commit", lambda session: Note)\n    return app\n'
+    Path("app.py").write_text(
+        "from models import Note\n" + PROGRAMS["app.py"].replace("    return app\n", listener)
+    )
     move_in, start_three, *_ = blocks(TUTORIAL, "sh")
     lines = dict(zip("abc", start_three.replace("app:app", "wsgi:app").splitlines(), strict=True))
     shell.run(move_in)
@@ -118,4 +120,4 @@ def test_the_application_moves_into_three_members_and_is_migrated(
     shell.stop("c")
     save("d", 8002)
     shell.expect("curl 127.0.0.1:8001/notes", '["old!","a!","b!","c!","d!"]\n')
-    assert "without listeners" not in capfd.readouterr().err
+    assert "lacks listeners" not in capfd.readouterr().err

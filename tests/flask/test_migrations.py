@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ import oarlock
 from oarlock import UsageError
 from oarlock.flask import FlaskMachine
 from oarlock.machine.versions import encode_switch
+from oarlock.sqlalchemy import engine
 from tests.flask.shop import URL, Shop, db
 from tests.sqlite.members import Leader
 from tests.sqlite.test_statement_log import assert_replays
@@ -104,6 +106,30 @@ def test_the_directory_is_found_beside_the_package_or_in_the_working_directory(
         elsewhere().migrate_now()
     monkeypatch.chdir(project)
     assert elsewhere().db.execute("select * from boats").fetchall() == [("ark",)]
+
+
+def test_a_revision_gets_what_the_command_line_gives_it(
+    project: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    body = """from alembic import context
+    url = context.config.get_main_option("sqlalchemy.url")
+    with sa.create_engine(url).begin() as connection:
+        for each in (sa.make_url(url), op.get_bind().engine.url):
+            connection.execute(sa.text("insert into boats values (:name)"), {"name": each.drivername})"""
+    write_revision(project, "two", "one", body)
+    shutil.copytree(project, moved := tmp_path_factory.mktemp("moved") / "100%s")
+    boats = class_in(moved, "one", "two")()
+    assert boats.db.execute("select * from boats").fetchall() == [("sqlite",), ("sqlite",)]
+    assert str(engine(boats).url) == URL
+
+
+def test_a_revision_that_creates_a_second_application_is_told_so(project: Path) -> None:
+    body = """from tests.flask.shop import create_app, db
+    with create_app().app_context():
+        db.session.execute(sa.text("delete from boats"))"""
+    write_revision(project, "two", "one", body)
+    with pytest.raises(UsageError, match="uses a second application"):
+        class_in(project, "two")().migrate_now()
 
 
 def test_what_cannot_work_is_refused(project: Path) -> None:

@@ -171,14 +171,13 @@ def test_changes_that_a_failed_nested_command_has_mixed_up_cannot_be_committed(n
     "nested", [[ROLLBACK, RAISE], [CREDIT, FLUSH, ROLLBACK, RAISE], [ROLLBACK, CREDIT, RAISE]]
 )
 def test_a_caller_can_repeat_what_a_failed_nested_command_has_rolled_back(
-    nested: Any, autoflush: bool, caplog: Any
+    nested: Any, autoflush: bool
 ) -> None:
     teller = Teller(autoflush=autoflush)
     if autoflush and nested[0] == ROLLBACK:
         nested = [LOOK, *nested]
     teller.run(DEBIT, ["try", nested], DEBIT, ["try", nested], DEBIT, CREDIT, COMMIT)
     assert teller.balances() == PAID
-    assert caplog.text.count("has rolled back a session with uncommitted changes of its caller") == 1
 
 
 @pytest.mark.parametrize("lazy", ["select", "dynamic", "write_only"])

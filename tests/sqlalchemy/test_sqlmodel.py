@@ -98,7 +98,7 @@ def test_tables_keep_their_types_inside_a_result(club: Leader, annotation: Any) 
         assert rower.model_dump() == stored.model_dump()
 
 
-def test_a_row_in_the_place_of_a_model_loses_no_related_rows_in_silence(club: Leader, caplog: Any) -> None:
+def test_a_row_in_the_place_of_a_model_loses_no_related_rows_in_silence(club: Leader) -> None:
     class BoatWithCrew(SQLModel):
         id: int
         crew: list[Person] = Field(default=[])
@@ -107,17 +107,36 @@ def test_a_row_in_the_place_of_a_model_loses_no_related_rows_in_silence(club: Le
     results = Results(BoatWithCrew, "boat")
     with Session(engine(club.machine)) as session:
         boat = session.get(Boat, 1)
-        assert results.copy(boat).crew == []
-        assert "in crew, the related rows would be lost" in caplog.text
+        with pytest.raises(UsageError, match="in crew, the related rows would be lost"):
+            results.copy(boat)
         assert [each.born for each in results.copy(BoatWithCrew.model_validate(boat)).crew] == [BORN]
         with pytest.raises(UsageError, match=r"in crew.*BoatWithCrew\.model_validate"):
             results.copy(boat)
 
 
+def test_a_row_from_a_closed_session_is_only_refused_if_it_has_related_rows(caplog: Any) -> None:
+    class BoatWithCrew(SQLModel):
+        crew: list[Person] = Field(default=[])
+
+    def launch(self: Any, size: int) -> Any:
+        with Session(engine(self)) as session:
+            session.add(boat := Boat(crew=[Rower(born=BORN) for _ in range(size)]))
+            session.commit()
+            session.refresh(boat)
+            return boat
+
+    launch.__annotations__["return"] = BoatWithCrew
+    yard: Any = type("Yard", (Club,), {"launch": oarlock.command(launch)})
+    (leader := Leader(yard())).apply(encode_switch(2))
+    assert leader.submit(yard.launch, 0).crew == []
+    assert "related rows" not in caplog.text
+    with pytest.raises(UsageError, match=r"related rows would be lost.*was undone"):
+        leader.submit(yard.launch, 1)
+    assert leader.rows() == {"boat": [(1,)]}
+
+
 @pytest.mark.parametrize("is_dict", [True, False])
-def test_a_row_inside_another_value_loses_no_related_rows_in_silence(
-    club: Leader, caplog: Any, is_dict: bool
-) -> None:
+def test_a_row_inside_another_value_loses_no_related_rows_in_silence(club: Leader, is_dict: bool) -> None:
     class BoatWithCrew(SQLModel):
         crew: list[Person] = Field(default=[])
 
@@ -131,8 +150,8 @@ def test_a_row_inside_another_value_loses_no_related_rows_in_silence(
     results, wrap = Results(Fleet, "fleet"), dict if is_dict else Envelope
     with Session(engine(club.machine)) as session:
         boat = session.get(Boat, 1)
-        assert results.copy(wrap(boats={"a": [boat]})) == Fleet(boats={"a": [BoatWithCrew()]})
-        assert "in boats['a'][0].crew, the related rows would be lost" in caplog.text
+        with pytest.raises(UsageError, match=r"in boats\['a'\]\[0\].crew, the related rows would be lost"):
+            results.copy(wrap(boats={"a": [boat]}))
         built = {"a": [BoatWithCrew.model_validate(boat)]}
         assert results.copy(wrap(boats=built)).boats["a"][0].crew == [Person(born=BORN)]
         with pytest.raises(UsageError, match=r"crew.*BoatWithCrew\.model_validate"):

@@ -1,7 +1,7 @@
 """Flask-SQLAlchemy in the commands, queries and upgrades of a `SqliteMachine`.
 
 Reading order: `machine`, `application` (creates the application, and runs each call in its context),
-`engines` (connects its engine to the state machine), and `migrations`.
+`engines` (connects its engine to the state machine), `listeners` and `migrations`.
 """
 
 from __future__ import annotations

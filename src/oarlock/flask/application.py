@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
 import threading
 from collections.abc import Callable
@@ -15,9 +16,10 @@ from flask import Flask, current_app, has_app_context, has_request_context
 from flask_sqlalchemy import SQLAlchemy
 
 from oarlock.errors import UsageError
-from oarlock.flask.engines import connect_engines
+from oarlock.flask.engines import check_tables, connect_engines
+from oarlock.flask.listeners import FactoryListeners
 from oarlock.sqlalchemy.sessions import end_with_call
-from oarlock.sqlite.calls import Call, run_call, running_call
+from oarlock.sqlite.calls import Call, outside_calls, run_call, running_call
 from oarlock.sqlite.machine import Database, SqliteMachine
 
 T = TypeVar("T")
@@ -51,11 +53,13 @@ class Application:
     """
 
     def __init__(self, machine: SqliteMachine) -> None:
-        self.app = _call_factory(machine)
+        self._listeners = FactoryListeners()
+        self.app = _call_factory(machine, self._listeners)
         self._db: SQLAlchemy = self.app.extensions["sqlalchemy"]
         self._entered = _Entered()
         with self.app.app_context():
             self.engine = connect_engines(cast("dict[str | None, Any]", self._db.engines), machine)
+            check_tables(self._db)
 
     def run(self, method: Callable[[], T]) -> T:
         """Run a method in a new application context, or in its caller's if another method has called it."""
@@ -65,6 +69,7 @@ class Application:
         if self._entered.call is call and has_app_context() and current_app == self.app:
             return method()
         self._entered.call = call
+        self._listeners.skip_copies(self.app)
         return _outside_request(partial(self._run_in_new_context, method))
 
     def _run_in_new_context(self, method: Callable[[], T]) -> T:
@@ -128,11 +133,12 @@ def check_outside_factory() -> None:
         )
 
 
-def _call_factory(machine: SqliteMachine) -> Flask:
+def _call_factory(machine: SqliteMachine, listeners: FactoryListeners) -> Flask:
     label = type(machine).__name__
     try:
         _thread.creating = label
-        app: object = cast(_HasFactory, machine).create_app()
+        with outside_calls(), listeners.recording():  # In a unit test, the first method gets here.
+            app: object = cast(_HasFactory, machine).create_app()
     except UsageError:
         raise
     except (Exception, SystemExit) as error:
@@ -153,5 +159,10 @@ def _call_factory(machine: SqliteMachine) -> Flask:
             f"{label} is a FlaskMachine, which only supports Flask-SQLAlchemy itself. With another "
             "extension, such as Flask-SQLAlchemy-Lite, derive the class from SqliteMachine, and open "
             "`Session(oarlock.sqlalchemy.engine(self))` in its methods"
+        )
+    for function in filter(inspect.iscoroutinefunction, app.teardown_appcontext_funcs):
+        raise UsageError(
+            f"the teardown function {getattr(function, '__qualname__', function)} is `async def`, but it "
+            f"runs after each method of {label}, where a member cannot await it: use a plain `def`"
         )
     return app

@@ -12,6 +12,7 @@ from typing import Any, cast
 from weakref import ref
 
 from flask import has_request_context
+from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import Engine, NullPool
 from sqlalchemy.event import registry
 
@@ -46,7 +47,7 @@ def connect_engines(engines: dict[str | None, Engine], machine: SqliteMachine) -
         )
     own = {key: each for key, each in engines.items() if each.driver == DRIVER}
     for each in own.values():
-        _connect(each, machine)
+        connect_engine(each, machine)
     # With two engines, a session that writes to both would wait for itself.
     for key, each in own.items():
         _check_alike(key, each, default)
@@ -54,7 +55,24 @@ def connect_engines(engines: dict[str | None, Engine], machine: SqliteMachine) -
     return default
 
 
-def _connect(engine: Engine, machine: SqliteMachine) -> None:
+def check_tables(db: SQLAlchemy) -> None:
+    """Refuse two binds that would share a table, because they share the database."""
+    owners: dict[str, str | None] = {}
+    for key, metadata in db.metadatas.items():
+        for name in metadata.tables if db.engines.get(key) is db.engine else ():
+            owner = owners.setdefault(name.lower(), key)
+            if db.metadatas[owner] is not metadata:
+                first, second = (
+                    "the default bind" if each is None else f"the bind {each!r}" for each in (owner, key)
+                )
+                raise UsageError(
+                    f"{first} and {second} both have a table {name}, but they are one database, and would "
+                    "share its rows: give one of the models another `__tablename__`"
+                )
+
+
+def connect_engine(engine: Engine, machine: SqliteMachine) -> None:
+    """Let an engine with Oarlock's URL use the database of a state machine."""
     store, dialect, pool = behind(machine.db)[0], cast(Dialect, engine.dialect), engine.pool
     if engine.url.database:
         raise _ignored(store, f"the file name in {engine.url}")

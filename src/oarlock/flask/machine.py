@@ -79,7 +79,7 @@ class FlaskMachine(SqliteMachine):
             )
         from oarlock.flask.migrations import run_migrations  # Only such an application has Alembic.
 
-        run_migrations(app, self.__oarlock_engine__(), revision)
+        run_migrations(self, app, self.__oarlock_engine__(), revision)
 
     def __oarlock_start__(self, *, is_member: bool) -> None:
         check_outside_factory()

@@ -4,24 +4,50 @@ from __future__ import annotations
 
 import inspect
 import threading
+from argparse import Namespace
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
+from alembic.config import Config
 from alembic.runtime.environment import EnvironmentContext
 from alembic.script import ScriptDirectory
 from flask import Flask
-from sqlalchemy import Engine
+from sqlalchemy import URL, CreateEnginePlugin, Engine, make_url
+from sqlalchemy.dialects import plugins
 
 from oarlock.errors import UsageError
+from oarlock.flask.engines import connect_engine
+from oarlock.sqlite.machine import SqliteMachine
+from oarlock.sqlite.other_databases import DRIVER
 
 _alembic = threading.RLock()
 """Alembic's `op` and `context` are global, but each replica of a process upgrades in a thread of its own."""
+_URL = "sqlite://?plugin=oarlock"
+"""The URL that revisions see. Many test for the driver "sqlite", and some create an engine from it."""
+_migrating: ContextVar[SqliteMachine] = ContextVar("migrating")
 
 
-def run_migrations(app: Flask, engine: Engine, revision: str) -> None:
+class Plugin(CreateEnginePlugin):
+    """Connects an engine with `_URL` to the state machine whose migration has created it."""
+
+    def update_url(self, url: URL) -> URL:
+        return url.set(drivername=f"sqlite+{DRIVER}")
+
+    def engine_created(self, engine: Engine) -> None:
+        if (machine := _migrating.get(None)) is not None:
+            connect_engine(engine, machine)
+
+
+plugins.register("oarlock", __name__, "Plugin")
+
+
+def run_migrations(machine: SqliteMachine, app: Flask, engine: Engine, revision: str) -> None:
     """Migrate to a revision, as the `env.py` of `flask db init` does. Needs the application's context."""
     extension = app.extensions["migrate"]
-    config = extension.migrate.get_config(str(_find_directory(app, extension.directory)))
+    config = _config_of(extension.migrate, _find_directory(app, extension.directory))
     script = ScriptDirectory.from_config(config)
     if revision.rpartition("@")[2] in ("head", "heads"):
         raise UsageError(
@@ -40,6 +66,7 @@ def run_migrations(app: Flask, engine: Engine, revision: str) -> None:
 
     with (
         _alembic,
+        _as_plain_sqlite(machine, engine),
         engine.connect() as connection,
         EnvironmentContext(config, script, fn=steps, destination_rev=revision) as context,
     ):
@@ -47,6 +74,26 @@ def run_migrations(app: Flask, engine: Engine, revision: str) -> None:
         context.configure(connection=connection, **options)
         with context.begin_transaction():
             context.run_migrations()
+
+
+def _config_of(migrate: Any, directory: Path) -> Config:
+    """Return what `Migrate.get_config` does, which fails for a path with "%", and what `env.py` adds."""
+    config = Config(str(directory / "alembic.ini"), cmd_opts=Namespace(x=[]))
+    config.set_main_option("script_location", str(directory).replace("%", "%%"))
+    config = migrate.call_configure_callbacks(config)
+    config.set_main_option("sqlalchemy.url", _URL)
+    return config
+
+
+@contextmanager
+def _as_plain_sqlite(machine: SqliteMachine, engine: Engine) -> Iterator[None]:
+    url, token = engine.url, _migrating.set(machine)
+    try:
+        engine.url = make_url(_URL)
+        yield
+    finally:
+        engine.url = url
+        _migrating.reset(token)
 
 
 def _find_directory(app: Flask, name: str) -> Path:

@@ -7,6 +7,8 @@ the attributes of those models get a listener.
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Callable
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -14,7 +16,7 @@ from sqlalchemy import event, inspect
 from sqlalchemy.orm import InstanceState, Mapper, Session
 
 _EVENTS = ("set", "append", "remove", "modified")
-_watched: WeakSet[Mapper[Any]] = WeakSet()
+_watched: defaultdict[object, WeakSet[Mapper[Any]]] = defaultdict(WeakSet)
 _counted: WeakKeyDictionary[Session, Edits] = WeakKeyDictionary()
 
 
@@ -34,16 +36,17 @@ class Edits:
         if _counted.get(session) is not self:
             for registry in {inspect(type(each)).registry for each in session}:
                 for mapper in registry.mappers:
-                    _watch(mapper)
+                    listen_for_edits(mapper, _on_edit)
             _counted[session] = self
 
 
-def _watch(mapper: Mapper[Any]) -> None:
-    if mapper not in _watched:
+def listen_for_edits(mapper: Mapper[Any], listener: Callable[..., None]) -> None:
+    """Have a listener called with the state of each object of a model that is edited. Idempotent."""
+    if mapper not in _watched[listener]:
         for attribute in (*mapper.column_attrs, *mapper.relationships):
             for name in _EVENTS:
-                event.listen(mapper.class_manager[attribute.key], name, _on_edit, raw=True)
-        _watched.add(mapper)
+                event.listen(mapper.class_manager[attribute.key], name, listener, raw=True)
+        _watched[listener].add(mapper)
 
 
 def _on_edit(state: InstanceState[Any], *_: Any) -> None:

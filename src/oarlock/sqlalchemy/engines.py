@@ -7,8 +7,10 @@ from typing import Any, cast
 from weakref import WeakKeyDictionary
 
 from oarlock.errors import UsageError
+from oarlock.machine.encoding.table_models import related_row_finders
 from oarlock.machine.versions import declared_by
 from oarlock.sqlalchemy.dbapi import Connection
+from oarlock.sqlite.calls import running_call
 from oarlock.sqlite.machine import Database, SqliteMachine, behind
 from oarlock.sqlite.other_databases import DRIVER
 
@@ -19,6 +21,7 @@ try:
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
     from oarlock.sqlalchemy.models import ModelCheck
+    from oarlock.sqlalchemy.related_rows import has_related_rows
     from oarlock.sqlalchemy.sessions import note_engine, note_statement, watch_sessions
     from oarlock.sqlalchemy.skipped_listeners import warn_of_skipped_listeners
 except ImportError as error:
@@ -29,6 +32,11 @@ NO_DATABASE = (
     "this URL names no database outside the methods of a state machine. Move this use of the database into a "
     "command or a query, and call that through the replica. Create tables in an upgrade, and give `flask db` "
     "the URL of a local file. Methods need a FlaskMachine, or oarlock.sqlalchemy.engine(self)"
+)
+_OTHER_ENGINE = (
+    "this method or migration uses a second application, or an engine of its own, which is not connected to "
+    "the state machine. In a FlaskMachine, use `current_app` and `db` as they are, without calling the "
+    "factory. In another SqliteMachine, use oarlock.sqlalchemy.engine(self)"
 )
 
 _engines: WeakKeyDictionary[Database, Engine] = WeakKeyDictionary()
@@ -113,7 +121,7 @@ class Dialect(SQLiteDialect_pysqlite):
 
     def connect(self, *arguments: Any, **options: Any) -> Any:
         if self.open_connection is None:
-            raise UsageError(NO_DATABASE)
+            raise UsageError(NO_DATABASE if running_call() is None else _OTHER_ENGINE)
         return self.open_connection(**options)
 
     def on_connect(self) -> Any:
@@ -134,3 +142,4 @@ class Dialect(SQLiteDialect_pysqlite):
 # The entry point is missing if Oarlock is not installed, but only on the path.
 registry.register("sqlite.oarlock", __name__, "Dialect")
 watch_sessions()
+related_row_finders.append(has_related_rows)

@@ -1,76 +1,91 @@
-"""Notices the ORM's objects that a program keeps beyond their call, where they may not do what it expects."""
+"""Refuses a commit that would drop the edit of an object which Oarlock has detached.
+
+A program may keep the objects of a query. On any other database they would still belong to their session.
+"""
 
 from __future__ import annotations
 
-import gc
-import logging
-from functools import lru_cache
+from functools import partial
 from typing import Any
-from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
+from sqlalchemy import Connection, Engine, select
 from sqlalchemy.orm import InstanceState, Session
+from sqlalchemy.orm.attributes import instance_state
 
 from oarlock.errors import UsageError
-
-_log = logging.getLogger("oarlock.library")
-
-_OBJECTS_PER_COMMIT = 100
-"""How many objects of other sessions a commit examines on average, so that a large cache slows none down."""
+from oarlock.sqlalchemy.edits import listen_for_edits
+from oarlock.sqlite.commands import RunningCommand, running_command
+from oarlock.sqlite.other_databases import DRIVER
+from oarlock.sqlite.written_tables import WrittenTables
 
 _detached_from: WeakKeyDictionary[Session, WeakSet[InstanceState[Any]]] = WeakKeyDictionary()
 """The objects that were still alive when their session was closed at the end of a call."""
-_left_by_success: WeakKeyDictionary[InstanceState[Any], bool] = WeakKeyDictionary()
-"""The objects that were left in a session of commands, and whether the first such call had succeeded."""
-_examined: WeakSet[type] = WeakSet()
-"""The models for which garbage has been collected."""
-
-
-class _AllDetached:
-    """The same objects for all sessions. Unlike a `WeakSet`, this can be listed while other threads add."""
-
-    def __init__(self) -> None:
-        self._states: WeakValueDictionary[int, InstanceState[Any]] = WeakValueDictionary()
-        self._allowance = 0
-
-    def add(self, states: list[InstanceState[Any]]) -> None:
-        self._states.update({id(each): each for each in states})
-
-    def due_for_a_check(self) -> list[InstanceState[Any]]:
-        self._allowance += _OBJECTS_PER_COMMIT
-        if self._allowance < len(self._states):
-            return []
-        self._allowance = 0
-        return [state for each in self._states.valuerefs() if (state := each()) is not None]
-
-
-_all_detached = _AllDetached()
-
-
-@lru_cache(maxsize=256)
-def warn_once(text: str) -> None:
-    _log.warning("%s", text)
+_detached: WeakSet[InstanceState[Any]] = WeakSet()
+"""The same objects for all sessions."""
+_edited_by: WeakKeyDictionary[RunningCommand, set[InstanceState[Any]]] = WeakKeyDictionary()
+"""Those of them that a command has edited since its last commit."""
 
 
 def note_detaching(session: Session) -> None:
     """Remember the objects of a session that Oarlock is about to close."""
     if states := [each for each in session.identity_map.all_states() if not each.modified]:
         _detached_from.setdefault(session, WeakSet()).update(states)
-        _all_detached.add(states)
+        _detached.update(states)
+        for mapper in {each.mapper for each in states}:
+            listen_for_edits(mapper, _on_edit)
 
 
-def check_detached(session: Session) -> None:
-    """Refuse a commit that would omit an edit, because Oarlock has detached the object from this session."""
+def _on_edit(state: InstanceState[Any], *_: Any) -> None:
+    # Any other code may edit such an object for display.
+    if (command := running_command()) is not None and state.detached and state in _detached:
+        _edited_by.setdefault(command, set()).add(state)
+
+
+def check_commit(session: Session) -> None:
+    """Refuse a commit that omits an edit, or have the command fail unless it stores that in another way."""
     for state in list(_detached_from.get(session, ())):
         if state.detached and state.modified:
             state._expire(state.dict, set())  # Drop the edit, which would otherwise fail every later command.
             raise UsageError(_lost_edit(state))
+    if (command := running_command()) is not None:
+        for state in _edited_by.pop(command, ()):
+            engine = session.get_bind(mapper=state.mapper).engine
+            if engine.dialect.driver == DRIVER and (edited := state.obj()) is not None:
+                written = command.writer.written
+                command.last_checks.append(partial(_check_stored, edited, engine, written))
 
 
-def warn_of_lost_edits() -> None:
-    """Report the edits of objects from other sessions. Another thread may have made one only for display."""
-    for state in _all_detached.due_for_a_check():
-        if state.modified and state.detached:
-            warn_once(f"{_lost_edit(state)}. If you pass it to `merge`, ignore this")
+def _check_stored(edited: object, engine: Engine, written: WrittenTables) -> None:
+    """The command may have merged the object, or have edited it to follow a change of its row."""
+    if (state := instance_state(edited)).detached:
+        with engine.connect() as connection:
+            if any(_is_lost(state, key, connection, written) for key in [*state.committed_state]):
+                raise UsageError(_lost_edit(state))
+
+
+def _is_lost(state: InstanceState[Any], key: str, connection: Connection, written: WrittenTables) -> bool:
+    """Whether it is certain that the database lacks the new value of an attribute."""
+    mapper, history = state.mapper, state.attrs[key].history
+    if not history.added:
+        return False
+    tables: list[Any] = [*mapper.tables]
+    if (relationship := mapper.relationships.get(key)) is not None:
+        tables += *relationship.mapper.tables, relationship.secondary
+    names = {getattr(each, "name", "").lower() for each in tables}
+    is_untouched = written.names is not None and names.isdisjoint(each.lower() for each in written.names)
+    if relationship is not None:
+        return is_untouched
+    row = connection.execute(select(getattr(mapper.class_, key)).where(*identity_of(state))).first()
+    # A column's type can change a value that was stored, so a mere difference would prove nothing.
+    return row is not None and row[0] not in history.added and (is_untouched or row[0] in history.deleted)
+
+
+def identity_of(state: InstanceState[Any]) -> list[Any]:
+    """Return the conditions that select the row of an object."""
+    return [
+        column == value for column, value in zip(state.mapper.primary_key, state.identity or (), strict=True)
+    ]
 
 
 def _lost_edit(state: InstanceState[Any]) -> str:
@@ -78,35 +93,3 @@ def _lost_edit(state: InstanceState[Any]) -> str:
         f"an edit of a {state.class_.__name__} cannot be stored, because an earlier call has loaded "
         "that object: load it again in the command that edits it"
     )
-
-
-def warn_of_expired(session: Session, has_failed: bool) -> None:
-    """Report the objects that Oarlock has expired, although the program has turned that off.
-
-    Expiring has broken the cycles between related objects. The arguments of a call and the traceback of a
-    failed one keep objects, too, but the former are gone after the next call, and the latter do not count.
-    """
-    if session.expire_on_commit:
-        return
-    suspects = []
-    for state in session.identity_map.all_states():
-        if has_failed:
-            _left_by_success.setdefault(state, False)
-        elif not _left_by_success.get(state):
-            _left_by_success.setdefault(state, True)
-        elif state.class_ not in _examined:
-            suspects.append(state)
-    for state in _surviving_a_collection(suspects):
-        warn_once(
-            f"a {state.class_.__name__} is kept beyond its command, and expires in spite of "
-            "`expire_on_commit=False`. A query that reads it can make commands fail, and SQLModel's "
-            "`model_dump` omits its fields: keep plain values instead"
-        )
-
-
-def _surviving_a_collection(states: list[InstanceState[Any]]) -> list[InstanceState[Any]]:
-    """A caught exception keeps an object in a cycle, too. Collecting is slow, so each model gets one try."""
-    if states:
-        _examined.update(each.class_ for each in states)
-        gc.collect()
-    return [each for each in states if each.obj() is not None]

@@ -40,10 +40,6 @@ _MIXED = (
     "a nested command has failed after it changed a session that had uncommitted changes of its caller, and "
     "the two cannot be told apart: commit before you call it, or roll back after its exception"
 )
-_ROLLED_BACK = (
-    "a nested command has rolled back a session with uncommitted changes of its caller, and then failed. "
-    "Those changes are not stored, unless the caller makes them again: commit before you call it"
-)
 
 
 @dataclass
@@ -97,11 +93,12 @@ class Sessions:
 
     Attributes:
         binding: That of the running state machine, once the method has asked for its engine.
+        used_engine: That of the latest session which has used a replicated database.
     """
 
     uses: WeakKeyDictionary[Session, _Use] = field(default_factory=WeakKeyDictionary)
     binding: _Binding | None = None
-    has_returned: bool = False
+    used_engine: Engine | None = None
 
     def _ours(self) -> list[tuple[Session, _Use]]:
         if not self.uses:  # Most sessions are gone with their method, and iterating over none is slow.
@@ -123,13 +120,11 @@ class Sessions:
                 before.transaction not in (None, session.get_transaction()) and use.commits == before.commits
             ):
                 # The program itself has dropped the caller's changes, as it would on any database.
-                kept_objects.warn_once(_ROLLED_BACK)
                 _discard_changes(session)
             elif before != _Mark(use.writes, use.commits, pending, False, before.transaction):
                 use.spoiled = session.get_nested_transaction() or session.get_transaction() or session.begin()
 
     def hand_over(self, result: object) -> None:
-        self.has_returned = True
         for session, _ in self._ours():
             for row in tables_in(result):  # Pydantic would dump an expired row as an empty one.
                 if row in session and not inspect(row).expired:
@@ -145,7 +140,6 @@ class Sessions:
                 if not use.has_ended:
                     continue  # The session stays with this call, so its next user is refused.
                 session.expire_all()
-                kept_objects.warn_of_expired(session, has_failed=not self.has_returned)
             if self.binding and session.bind is self.binding.engine:
                 _last_served[session] = self.binding
             del _uses[session]
@@ -256,7 +250,9 @@ def _on_connect(session: Session, _: SessionTransaction, connection: Connection)
         _session_of[connection] = ref(session)
         if (use := _use_of(session)) is not None:
             use.is_ours = True
-            _check_instance(session, connection.engine, _sessions_of(use.call).binding)
+            sessions = _sessions_of(use.call)
+            sessions.used_engine = connection.engine
+            _check_instance(session, connection.engine, sessions.binding)
 
 
 def _check_instance(session: Session, used: Engine, own: _Binding | None) -> None:
@@ -274,8 +270,7 @@ def _on_commit(session: Session) -> None:
             raise UsageError(_SHARED)
         if use.is_spoiled:
             raise UsageError(_MIXED)
-        kept_objects.check_detached(session)
-        kept_objects.warn_of_lost_edits()
+        kept_objects.check_commit(session)
 
 
 def _on_committed(session: Session) -> None:
@@ -283,6 +278,12 @@ def _on_committed(session: Session) -> None:
         use.commits += 1
         if not session.in_nested_transaction():
             use.committed_writes = use.writes
+
+
+def engine_of_call() -> Engine | None:
+    """Return the engine through which the sessions of the running call have loaded their rows."""
+    call = running_call()
+    return None if call is None or call.memory is None else _sessions_of(call).used_engine
 
 
 def note_statement(connection: Connection, statement: str) -> None:

@@ -7,8 +7,11 @@ call, with which they end.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Protocol, TypeVar
+
+from oarlock.sqlite.commands import this_thread
 
 T = TypeVar("T")
 
@@ -95,6 +98,17 @@ def run_nested(command: Callable[[], T]) -> T:
         if call.memory is not None:
             call.memory.undo(mark)
         raise
+
+
+@contextmanager
+def outside_calls() -> Iterator[None]:
+    """Run code that is no part of the running method, although that has triggered it."""
+    call, command = _thread.call, this_thread.command
+    try:
+        _thread.call = this_thread.command = None
+        yield
+    finally:
+        _thread.call, this_thread.command = call, command
 
 
 def _finish(thread: _Thread) -> None:

@@ -18,7 +18,7 @@ class RunningCommand:
         last_checks: These run after the method has returned, and can still read the database, or fail.
     """
 
-    __slots__ = ("last_checks", "temporary_tables", "writer")
+    __slots__ = ("__weakref__", "last_checks", "temporary_tables", "writer")
 
     def __init__(self, writer: Writer) -> None:
         self.writer = writer

@@ -86,6 +86,11 @@ class Store:
         copy = self.existing
         return bool(self.pinned_here() or (copy is not None and (copy.is_writing or copy.is_reading)))
 
+    def tables(self) -> set[str]:
+        """Return the names of the committed tables, in lower case."""
+        rows = self.copy.execute("select name from sqlite_schema where type = 'table'", ())
+        return {name.lower() for (name,) in rows}
+
     def check_directory(self, data_dir: Path) -> None:
         """Raise `IncompatibleCode` if a member has applied its log with another schema."""
         path = data_dir / DIRECTORY / _SCHEMA

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
-from typing import NoReturn, cast
+from typing import Any, NoReturn, cast
 
 from msgspec.structs import replace
 
@@ -26,7 +26,7 @@ from oarlock.host.concurrency.loop_affinity import running_loop
 from oarlock.host.forks import keep_from_children
 from oarlock.host.web_servers import gunicorn_master, is_worker_recycled
 from oarlock.library import type_reference
-from oarlock.library.access import CLOSED, NOT_STARTED, ClusterView, MemberAccess
+from oarlock.library.access import CLOSED, NOT_STARTED, ClusterView, Decode, MemberAccess
 from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.access import LinkAccess
@@ -53,9 +53,11 @@ from oarlock.library.shared.rendezvous import connect, socket_path
 from oarlock.library.source_code import code_of, source_files
 from oarlock.library.type_reference import Program, TypeReference
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.levels import OLDEST_PEER_LEVEL
 from oarlock.machine.recent_commands import CommandRecord
+from oarlock.machine.values.calls import decode_call
 from oarlock.node.parting import STOP_SECONDS
 from oarlock.raft import Configuration
 from oarlock.runtime.status import Status, ended
@@ -108,9 +110,6 @@ class SharedLink(PooledLink):
         self._start = encode(replace(start, greeting=greeting, master=gunicorn_master()))
         self._greeting = frame(0, greeting)
         self._optional_greeting = frame(0, replace(start.greeting, files={}, optional=True))
-        self._listener_check = ListenerCheck(
-            start.greeting.settings.build, start.greeting.code, start.greeting.machine.module
-        )
         self._path = ""
         self._reason = ""
         """What the member's process waits for, while it starts."""
@@ -253,7 +252,6 @@ class SharedLink(PooledLink):
             if self._accepted is not channel:
                 self._accepted = channel
                 self._accept(channel)
-            self._listener_check.compare(notice.listeners)
 
     def _disconnected(self, channel: Channel) -> None:
         super()._disconnected(channel)
@@ -381,6 +379,9 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
             os.fsencode(self._directory), greeting, Program.current(), assembly.secrets, assembly.backups
         )
         self._removals: Removals = {}
+        self._listener_check = ListenerCheck(
+            greeting.settings.build, greeting.code, type(machine.backend.machine)
+        )
         allow_at_exit(STOP_SECONDS + _RELEASE_SECONDS)
         super().__init__(Interface(machine.backend.machine), assembly.limits.request_timeout)
 
@@ -402,6 +403,13 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
     async def close(self) -> None:
         _started.discard(self)
         await super().close()
+
+    async def submit(self, command: bytes, decode: Decode, timeout: float) -> Any:
+        if self._listener_check.is_needed and runs_application(decode_call(command).name):
+            if (link := self._link) is None or link.update is None:
+                link = await self._connected_link(timeout)
+            self._listener_check.check(None if link.update is None else link.update.listeners)
+        return await super().submit(command, decode, timeout)
 
     @property
     def failed(self) -> asyncio.Future[BaseException]:

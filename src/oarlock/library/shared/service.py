@@ -25,7 +25,7 @@ from oarlock.library.serving.connection import Connection
 from oarlock.library.serving.listener import OPTIONAL_SESSIONS_BELOW
 from oarlock.library.serving.service import Service
 from oarlock.library.shared.messages import Hello, StatusUpdate, decode_greeting
-from oarlock.library.shared.orm_listeners import Listeners
+from oarlock.library.shared.orm_listeners import MemberListeners
 from oarlock.library.source_code import code_of
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import Call
@@ -57,7 +57,9 @@ class SharedService(Service):
         self._access = access
         self._greeting = greeting
         self._files, self._build = files, greeting.build_with(files)
-        self._listeners = Listeners.of_member(greeting.settings.build, greeting.code)
+        self._listeners = MemberListeners(
+            greeting.settings.build, greeting.code, access.frontend.machine.backend.machine
+        )
         self._codes: dict[Connection, int] = {}
         """The checksum of each worker's code."""
         self._builds: dict[Connection, tuple[str, int]] = {}
@@ -278,7 +280,7 @@ class SharedService(Service):
             self.frontend.interface_checksum,
             LEVEL,
             1 if self._update is None else self._update.number + 1,
-            self._listeners,
+            self._listeners.describe(self.frontend.machine.version),
         )
         self._update, self._updated_at = update, self._loop.time()
         message = frame(0, update)

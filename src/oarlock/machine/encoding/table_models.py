@@ -6,11 +6,14 @@ attributes, and loses its fields when its session commits. The imports are safe 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any, get_args
 
 _CACHED = 4096
+
+related_row_finders: list[Callable[[Any, str], bool]] = []
+"""Each tells whether a row has related rows that are not loaded. The adapter for SQLAlchemy adds its own."""
 
 
 def is_sqlmodel(cls: Any) -> bool:
@@ -23,6 +26,13 @@ def is_table(cls: Any) -> bool:
 
 def is_relationship(cls: Any, name: str) -> bool:
     return name in getattr(cls, "__sqlmodel_relationships__", ())
+
+
+def has_related_rows(row: Any, name: str) -> bool:
+    """Whether a relationship is known to have rows."""
+    if name in vars(row):
+        return bool(vars(row)[name])
+    return any(find(row, name) for find in related_row_finders)
 
 
 def without_state(attributes: dict[str, Any]) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from oarlock.machine.encoding.pydantic_models import encode_value, is_model
 from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.records import Style, style_of
 from oarlock.machine.encoding.rows import plain_row
-from oarlock.machine.encoding.table_models import is_relationship, is_sqlmodel
+from oarlock.machine.encoding.table_models import has_related_rows, is_relationship, is_sqlmodel
 from oarlock.machine.encoding.tags import SEQUENCES, Tagger, alternative_for, is_encodable
 from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
 
@@ -300,13 +300,9 @@ class Conversions:
             return
         filled = getattr(received, "model_fields_set", ())  # A serializer or a validator can do that.
         for name in names:
-            if is_relationship(type(given), name) and name not in filled:
+            if is_relationship(type(given), name) and name not in filled and has_related_rows(given, name):
                 advice = f"build it with `{cls.__name__}.model_validate(row)` while the session is open"
-                change = Change(place.below(f".{name}").path, "the related rows would be lost", advice)
-                if name not in vars(given):  # There may be none, as for a new row.
-                    self.noted.insert(0, change)
-                elif vars(given)[name]:
-                    yield change
+                yield Change(place.below(f".{name}").path, "the related rows would be lost", advice)
 
 
 _RULES: dict[Kind, Callable[[Conversions, Tree, Any, Any, Place], Iterator[Change]]] = {
