@@ -50,12 +50,12 @@ def member(request: pytest.FixtureRequest, kind: type[Member]) -> Member:
         ("analyze", "INDEXED BY"),
         ("create virtual table t using fts4(a)", "virtual tables"),
         ("select count(*) from dbstat", "dbstat"),
-        ("select random()", "call `upgrade()`"),
-        ("select RandomBlob(4)", "call `upgrade()`"),
-        ("select sqlite_version()", "call `upgrade()`"),
+        ("select random()", "converts by itself"),
+        ("select RandomBlob(4)", "converts by itself"),
+        ("select sqlite_version()", "converts by itself"),
         ("select total_changes()", "rowcount"),
         *(
-            (f"select {each}", "call `upgrade()`")
+            (f"select {each}", "converts by itself")
             for each in ("current_timestamp", "date()", "time('NOW')", "strftime('%s')", "date(x'6e6f7700')")
         ),
         ("select datetime('2020-01-01', 'localtime')", "time zone"),
@@ -77,7 +77,7 @@ def test_a_refused_statement_undoes_its_command_and_no_other(member: Member, sql
     batch = [["insert into notes values ('a', 1)"], [ANN, sql], [BOB]]
     before, failure, after = member.apply(*(member.encode(Script.run, each) for each in batch))
     assert before == after == []
-    if isinstance(member, Leader) and reason in ("call `upgrade()`", "time zone"):
+    if isinstance(member, Leader) and reason in ("converts by itself", "time zone"):
         assert len(member.rows()["parents"]) == 2
         return
     assert isinstance(failure, CommandFailed)

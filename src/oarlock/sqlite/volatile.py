@@ -21,8 +21,8 @@ import msgspec
 from oarlock.errors import UsageError
 
 NEEDS_UPGRADE = (
-    "this cluster still runs each command on every member, as Oarlock 0.7 does. Once all members run a later "
-    "release, call `upgrade()` or run `oarlock replica upgrade`"
+    "this cluster still runs each command on every member, as Oarlock 0.7 does. It converts by itself once "
+    "all members are up with this release"
 )
 NOT_IN_DEFINITIONS = (
     "an index, a CHECK or a generated column cannot depend on the current time or the local time zone"
