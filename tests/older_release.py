@@ -37,7 +37,6 @@ FORMER_RELEASES = (
 """The releases that are no peers of today's, but whose data opens."""
 PEER_RELEASES = (pytest.param(RELEASE_0_10, id="0.10"),)
 """The release whose members, clients and workers work with today's, as a parameter of a test or a fixture."""
-MIXED_RELEASES = PEER_RELEASES
 _ROOT = Path(__file__).parents[1]
 
 

@@ -53,7 +53,7 @@ def mixed(earlier: None, monkeypatch: pytest.MonkeyPatch) -> None:
 def without_accident(plan: Plan) -> Plan:
     """Leave out the accident, the large command, and bit rot in the last record of a log.
 
-    The checkers expect this release's response to them. For example, 0.4 takes that record for a torn one.
+    The checkers expect this release's response to them.
     """
     faults = tuple(each for each in plan.faults if each.kind != "rot" or each.amount >= _LAST_RECORD_BELOW)
     parameters = msgspec.structs.replace(plan.parameters, large_command_timeouts=0.0)

@@ -393,4 +393,4 @@ class Deployment:
         return self._readiness.problem()
 
     def status(self) -> BuildStatus | None:
-        return self._readiness.status(self.switch.adoption_obstacle()) if self._is_active.is_set() else None
+        return self._readiness.status(self._frontend.features.too_old()) if self._is_active.is_set() else None

@@ -21,9 +21,7 @@ from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.deployment.rehearsal import Rehearsal
 from oarlock.library.deployment.roster import Roster
 from oarlock.library.serving.frontend import Frontend
-from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.tenure import Tenure, encode_tenure
-from oarlock.machine.levels import Since
 from oarlock.machine.versions import encode_switch
 
 _log = logging.getLogger("oarlock.library")
@@ -44,13 +42,7 @@ class Switch:
         """Whether a new cluster has yet to log its build, for which commands wait."""
         if self._tracker.latest.number or not all(each.build for each in self._roster.reports.values()):
             return False
-        return not self._tracker.unreadable and self._frontend.features.could_begin_at(Since.BUILDS)
-
-    def adoption_obstacle(self) -> str:
-        """Return what keeps the cluster from using builds, or ""."""
-        if self._adapter.extensions.level >= Since.BUILDS or self.awaits_first_build():
-            return ""
-        return self._frontend.features.obstacle(Since.BUILDS)
+        return not self._tracker.unreadable and self._adapter.is_unused
 
     async def advance(self) -> None:
         """Take the next step, if one is due. Raises `RequestError` or `StorageError`."""
@@ -79,14 +71,12 @@ class Switch:
         self._tracker.on_change()
 
     async def _adopt_builds(self) -> None:
-        if self.adoption_obstacle() or not self._frontend.is_prepared:
+        if not self._frontend.is_prepared:
             return
         roster, is_new = self._roster, self.awaits_first_build()
         tenure = rules.first_tenure(self._runtime.configuration, roster.own, roster.reports, is_new=is_new)
         if tenure is None:
             return
-        if self._adapter.extensions.level < Since.BUILDS:
-            await self._submit(encode_enable(Since.BUILDS))
         if not is_new:
             await self._try_doubtful_snapshot()
         await self._submit(encode_tenure(tenure))
