@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 
 from oarlock.errors import IncompatibleCode
@@ -22,15 +21,8 @@ from tests.runtime.virtual_time import until
 pytestmark = pytest.mark.slow
 
 
-class EarlierRollout(Rollout):
-    """Reports no applied index, like the releases up to 0.8."""
-
-    def _report_to(self, peer):
-        return msgspec.structs.replace(super()._report_to(peer), applied=None)
-
-
 @asynccontextmanager
-async def three(rollout: type[Rollout] = Rollout) -> AsyncIterator[tuple[Node, Node, Node]]:
+async def three() -> AsyncIterator[tuple[Node, Node, Node]]:
     """Yield the leader, the follower that Raft alone would choose as its successor, and the other one."""
     async with Cluster(election_timeout=0.5) as cluster:
         tasks = []
@@ -38,7 +30,7 @@ async def three(rollout: type[Rollout] = Rollout) -> AsyncIterator[tuple[Node, N
             # Channels have no connections, without which no report counts.
             node.runtime.is_connected = lambda peer, own=node.id: not cluster.is_cut(own, peer)
             table = PeerTable(node.runtime)
-            tasks.append(node.runtime.spawn(rollout(table, SimpleNamespace(version=1, code_version=1)).run()))
+            tasks.append(node.runtime.spawn(Rollout(table, SimpleNamespace(version=1, code_version=1)).run()))
             tasks.append(node.runtime.spawn(table.run()))
         leader = await cluster.leader()
         first, second = (each for each in cluster.nodes.values() if each is not leader)
@@ -127,13 +119,6 @@ async def test_a_backlog_prevents_neither_an_election_nor_a_transfer_to_a_named_
         elected, follower = (slow, other) if leader.cluster.leaders() == [slow.id] else (other, slow)
         await asyncio.sleep(2)
         assert await elected.runtime.transfer_leadership(follower.id) == follower.id
-
-
-async def test_the_priority_of_a_member_of_an_earlier_release_still_counts():
-    async with three(EarlierRollout) as (leader, preferred, other):
-        await prefer(preferred, leader)
-        await write_for(4, other)
-        assert other.runtime.leader_id == preferred.id
 
 
 @pytest.mark.parametrize(("reason", "leads"), [(StandsBy, True), (IncompatibleCode, False)])

@@ -111,7 +111,7 @@ def _same_history(own: HandshakeParty, peer: HandshakeParty, known: bool) -> boo
         # Restored members do not wait for confirmation.
         return any(agreements) if one.origin == other.origin == Origin.BOOTSTRAP else all(agreements)
     if one.id or other.id:
-        # All members were connected when the ID was chosen, so only a 0.1 member knows no incarnation.
+        # All members were connected when the ID was chosen, so only data of 0.1 has no incarnation.
         return not (theirs if one.id else ours) and (known or not one.id)
     return True
 

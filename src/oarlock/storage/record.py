@@ -17,7 +17,7 @@ it scans past an invalid record for a valid one.
 
 The header has its own checksum, so that it can be trusted even if the payload is damaged. The field `zeros`
 counts the zeros in the payload that look like an interrupted write: sectors (u24), and bytes at the end
-(u32). Releases up to 0.4 write 0 there, and ignore the field when they read.
+(u32). Releases up to 0.4 have written 0 there.
 """
 
 from __future__ import annotations

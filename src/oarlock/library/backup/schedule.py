@@ -237,7 +237,7 @@ class BackupSchedule:
         if machine.tracker.is_unmigrated and not self._overdue():
             return False
         # A snapshot that the majority's code cannot read would hinder a rollback.
-        is_canary = machine.adapter.backend.provisional or machine.adapter.backend.awaits_peers
+        is_canary = machine.adapter.backend.provisional
         if (is_canary or not (runtime.leader_id and logged_id(runtime.raft))) and not self._overdue():
             return False
         members = [runtime.node_id, *filter(runtime.is_connected, runtime.others)]

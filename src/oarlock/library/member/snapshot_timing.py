@@ -46,7 +46,7 @@ class SnapshotTiming:
         adapter = self._machine.adapter
         if not self._machine.tracker.may_snapshot:
             return False
-        return adapter.snapshots_enabled and not (adapter.backend.provisional or adapter.backend.awaits_peers)
+        return adapter.snapshots_enabled and not adapter.backend.provisional
 
     async def write_in_pauses(self) -> None:
         """Write a snapshot of a small state when writes pause, and of any state that has shrunk."""

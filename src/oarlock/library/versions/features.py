@@ -210,14 +210,6 @@ class Features:
             raise WrongVersion(f"the features of Oarlock {RELEASES[LEVEL]} are not enabled: {obstacle}")
         return level
 
-    def could_begin_at(self, level: int) -> bool:
-        """Whether no command has run yet."""
-        return self._machine.is_unused
-
-    def obstacle(self, needed: int) -> str:
-        """Return what keeps the cluster from a level that commands need, or ""."""
-        return self.too_old()
-
     def _obstacle(self) -> str:
         """Return what keeps `advance` from raising the level, or ""."""
         if late := self._late_members():

@@ -147,8 +147,7 @@ class PeerCode:
         self.uniform = self.known and not (self._differing or self.unsure)
         named = {member: with_names_of(own, schema) for member, schema in self._schemas.items()}
         self._machine.backend.provisional = rules.provisional_names(configuration, own, named)
-        are_stateless = not all(each.state for each in self._schemas.values())
-        self._machine.backend.stateless_peers = are_stateless or (False if self.known else None)
+        self._machine.backend.stateless_peers = not all(each.state for each in self._schemas.values())
 
     def _follow_membership(self) -> None:
         """Forget the members that were removed, and add this member's schema while it is a member."""

@@ -109,7 +109,7 @@ class Backend(ABC):
         has_anchors: Whether a cache or a helper refers to an object of the state.
         no_snapshots: Why they could not be derived for a class that has neither, or "".
         provisional: The fields, parts and enum members of the state that the majority's code lacks.
-        stateless_peers: Whether another member runs code without snapshots; None until that is known.
+        stateless_peers: Whether another member runs code without snapshots.
         changed_settings: The settings that had another value when the loaded snapshot was written.
         surprises: How the application has behaved unlike plain Python, by command or attribute.
     """
@@ -127,7 +127,7 @@ class Backend(ABC):
     def __init__(self, machine: Any, declarations: StateMachine) -> None:
         self.machine, self.declarations = machine, declarations
         self.provisional: list[str] = []
-        self.stateless_peers: bool | None = False
+        self.stateless_peers = False
         self.changed_settings: list[str] = []
         self.surprises: dict[str, str] = {}
 
@@ -144,11 +144,6 @@ class Backend(ABC):
     def snapshot_level(self) -> int:
         """The feature level from which all members can read the snapshots."""
         return 0
-
-    @property
-    def awaits_peers(self) -> bool:
-        """Whether no snapshot is written for now, because another member might not be able to load it."""
-        return False
 
     @property
     @abstractmethod

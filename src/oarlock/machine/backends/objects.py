@@ -125,11 +125,6 @@ class ObjectBackend(Backend):
         is_new = self._derived.is_new and not self._has_loaded
         return Since.MORE_DERIVED_SNAPSHOTS if is_new else Since.DERIVED_SNAPSHOTS
 
-    @property
-    def awaits_peers(self) -> bool:  # compat-peer: 0.5, which derives no snapshots for such a class
-        is_new = self._derived is not None and self._derived.has_annotated_parts and not self._has_loaded
-        return is_new and self.stateless_peers is not False
-
     def read(self, query: Callable[[], T]) -> T:
         self._queried = True
         if self._has_pure_queries:
@@ -182,12 +177,6 @@ class ObjectBackend(Backend):
         decimal: DecimalSettings | None,
     ) -> Stepwise[Capture]:
         """Return the steps of `capture`. What this method does before them is not lost in a forked child."""
-        if self.awaits_peers:
-            problem = (
-                f"Oarlock 0.5 cannot read a snapshot of {self.methods.name}, which has an annotated class as "
-                "a part: snapshots begin once all members have announced code that has them"
-            )
-            raise CaptureFailed(problem) from ValueError(problem)
         self._originals.check()
         return self.writer.capture(
             sessions, version, extensions, whole=whole, provisional=self.provisional, decimal=decimal
@@ -203,7 +192,7 @@ class ObjectBackend(Backend):
     def _state_steps(self, level: int) -> Stepwise[Checkable | None]:
         # compat-data: 0.3, in which all members compute only live checksums of such a class
         is_too_early = level < Since.MORE_DERIVED_SNAPSHOTS <= self.snapshot_level
-        if self._methods is None or is_too_early or (self.awaits_peers and self.stateless_peers):
+        if self._methods is None or is_too_early:
             return self._live_sums()
         try:
             return (yield from self.writer.capture_state(level))

@@ -60,7 +60,7 @@ class Details(msgspec.Struct, omit_defaults=True):
     key: str = ""
     """The name under which the value is stored, if it is a field that is stored under another name."""
     tagged: bytes = b""
-    """Of a whole result: its encoding with tags, which replaces the one that Oarlock 0.3 reads."""
+    """Of a whole result: its encoding with tags, which replaces the one without."""
     verbatim: bool = False
     """Of a whole result: whether its fields must keep their values, whatever `__post_init__` does."""
     refusal: str = ""

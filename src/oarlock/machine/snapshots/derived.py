@@ -123,11 +123,6 @@ class DerivedPair:
         if self.initial.copy is None:
             self._blank = copy_of({name: own[name] for name in hints if name in own}, [(machine, machine)])
 
-    @property
-    def has_annotated_parts(self) -> bool:
-        """Whether a part is an annotated class, which Oarlock 0.5 cannot restore."""
-        return bool(self._pairs)
-
     def _analyze(self, annotated: dict[str, Any]) -> tuple[list[str], list[str]]:
         """Read the commands' code. Return the constants that they could change, and the reasons for doubt."""
         machine, cls, own = self._machine, type(self._machine), attributes(self._machine)

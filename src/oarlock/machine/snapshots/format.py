@@ -18,7 +18,7 @@ from oarlock.machine.versions import NewerVersion, VersionDeclaration
 FORMAT = 1
 """The format of `SnapshotContent` while the cluster is at version 1 of its state machine."""
 VERSIONED_FORMAT = 2
-"""The snapshot format for state machine versions 2 and later. Oarlock 0.1 rejects this format."""
+"""The snapshot format for state machine versions 2 and later."""
 LEVEL_FORMATS = {level: VERSIONED_FORMAT + level for level in range(1, LEVEL + 1)}
 """The snapshot format of each feature level, which releases without that level reject."""
 ANY_VALUE = -1

@@ -504,11 +504,10 @@ class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
     defaults: Defaults | None = None
     """The caller's default values for the argument fields, if known.
 
-    A member may drop an unknown field only if the field has its default value. Oarlock 0.1 ignores
-    `defaults`.
+    A member may drop an unknown field only if the field has its default value.
     """
     shape: int = 0
-    """The caller's `MethodSignature.shape`, unless all types are plain. 0.2 ignores all from here."""
+    """The caller's `MethodSignature.shape`, unless all types are plain."""
     details: list[Details | None] | None = None
     """The details of each argument, which count from feature level 2."""
     original: int = 0

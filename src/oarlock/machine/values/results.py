@@ -122,7 +122,7 @@ class Results:
         return plain if encoded == plain else encoded
 
     def _parts(self, result: Any, plain: bytes, passed: Passed) -> tuple[bytes, Details]:
-        """Return the encoding that Oarlock 0.3 reads, and all that it lacks."""
+        """Return the encoding without tags, and all that it lacks."""
         details = replace(passed.details or Details(), verbatim=passed.is_verbatim)
         if passed.is_tagged:
             return self._with_zones(result, plain), replace(details, tagged=passed.encoded)

@@ -63,7 +63,7 @@ class QueueCommands(Registry):
 
     @query
     @operation(touches_anything)
-    def has_jobs(self) -> bool:  # compat-client: 0.10, which asks before a `put`
+    def has_jobs(self) -> bool:  # compat-peer: 0.10, whose clients ask before a `put`
         """Return whether the cluster is at feature level 3, where jobs have IDs and histories."""
         return self._level >= Since.JOBS
 
