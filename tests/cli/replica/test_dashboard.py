@@ -41,6 +41,10 @@ def request(address, path, action=None, **headers):
         return response.status, (json.loads if is_json else bytes.decode)(response.read())
 
 
+def has_read(address):
+    assert "queues" in request(address, "structures")[1]
+
+
 def test_only_the_page_can_read_and_act_and_only_on_what_it_has_shown(oarlock_member):
     mail = oarlock_member.client.queue("mail", int)
     jobs = [str(fail(mail, number)) for number in range(2)]
@@ -60,12 +64,27 @@ def test_only_the_page_can_read_and_act_and_only_on_what_it_has_shown(oarlock_me
 
         mail.retry(int(jobs[0]))
         assert "it is waiting by now" in request(address, "act", delete)[1]["problem"]
-        delete_dead = {"act": "delete_dead", "name": "mail", "count": 0}
+        delete_dead = {"act": "delete_dead", "name": "mail", "ids": jobs[:1]}
         assert "nothing was deleted" in request(address, "act", delete_dead)[1]["problem"]
         assert mail.size() == 2
         assert "done" in request(address, "act", {**delete, "id": jobs[1]})[1]
         assert mail.size() == 1
         assert request(address, "ticket")[1]["members"][0]["name"] == "test"
+
+
+@pytest.mark.parametrize(("act", "verb"), [("retry_dead", "Retried"), ("delete_dead", "Deleted")])
+def test_an_action_on_all_dead_letters_spares_the_jobs_that_have_changed_since(oarlock_member, act, verb):
+    mail = oarlock_member.client.queue("mail", int)
+    chosen = [fail(mail, number) for number in range(3)]
+    with dashboard("--endpoints", oarlock_member.url) as address:
+        insist(lambda: has_read(address))
+        assert request(address, "dead?queue=mail")[1] == {"ids": list(map(str, chosen)), "more": False}
+        later = fail(mail, 3)
+        mail.retry(chosen[0])
+        answer = request(address, "act", {"act": act, "name": "mail", "ids": list(map(str, chosen))})[1]
+        assert answer == {"done": f"{verb} 2 dead letters. 1 of the chosen jobs had changed meanwhile."}
+    assert [job.id for job in mail.jobs("dead")] == [later]
+    assert [job.id for job in mail.jobs("waiting")] == (chosen if act == "retry_dead" else chosen[:1])
 
 
 @pytest.mark.parametrize("oarlock_machine", [Counter[str]])
@@ -81,7 +100,7 @@ def test_a_read_only_page_shows_the_locks_of_a_member_with_its_own_class(oarlock
             assert (found["totals"], found["locks"]["rows"][0]["owner"]) == (None, held.owner)
 
         insist(is_shown)
-        unlock = {"act": "unlock", "name": "report", "owner": held.owner}
+        unlock = {"act": "unlock", "name": "report", "owner": held.owner, "token": str(held.token)}
         assert "--read-only" in request(address, "act", unlock)[1]["problem"]
 
 

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+import asyncio
+from typing import Annotated, Any, Literal
 
 import msgspec
 
-from oarlock.errors import UsageError
+from oarlock.errors import OarlockError, UsageError
+from oarlock.library.named.client.queue_handles import NamedQueue
 from oarlock.library.named.state.job_queue import JobState
-from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.client import Cluster
 from oarlock.machine.built_in.lock_table import LockTable
+from oarlock.ready.dashboard.views import DEAD_MAX
 from oarlock.ready.inspection import job_id
 from oarlock.ready.wording import counted
+
+_AT_ONCE = 100
+"""How many jobs are changed concurrently, so that their commands share a write to the log."""
+
+_Verb = Literal["retried", "deleted"]
+_Ids = Annotated[list[str], msgspec.Meta(max_length=DEAD_MAX)]
 
 
 class _Action(msgspec.Struct, tag_field="act", forbid_unknown_fields=True):
@@ -21,6 +29,7 @@ class _Action(msgspec.Struct, tag_field="act", forbid_unknown_fields=True):
 
 class Retry(_Action, tag="retry"):
     id: str
+    state: Literal["dead", "delayed"]
 
 
 class Delete(_Action, tag="delete"):
@@ -29,15 +38,17 @@ class Delete(_Action, tag="delete"):
 
 
 class RetryDead(_Action, tag="retry_dead"):
-    pass
+    ids: _Ids
 
 
 class DeleteDead(_Action, tag="delete_dead"):
-    count: Annotated[int, msgspec.Meta(ge=0)]
+    ids: _Ids
 
 
 class Unlock(_Action, tag="unlock"):
     owner: str
+    token: str
+    """An owner may have released the lock and taken it again, but then it has another token."""
 
 
 Action = Retry | Delete | RetryDead | DeleteDead | Unlock
@@ -45,27 +56,52 @@ Action = Retry | Delete | RetryDead | DeleteDead | Unlock
 
 async def perform(cluster: Cluster, action: Action) -> str:
     """Carry out an action, and return what it has done. Raises `OarlockError`."""
-    name = action.name
+    verb: _Verb
     match action:
-        case Retry():
-            if not await cluster.queue(name).retry(job_id(action.id)):
-                raise UsageError(f"job {action.id} is no longer dead or delayed")
-            return f"Job {action.id} is back in the queue."
-        case Delete():
-            queue, id_ = cluster.queue(name), job_id(action.id)
-            if (job := await queue.job(id_)) is not None and job.state != action.state:
-                raise UsageError(f"job {id_} was not deleted, because it is {job.state} by now")
-            return f"Job {id_} was deleted." if await queue.delete(id_) else f"Job {id_} has ended already."
-        case RetryDead():
-            return f"Retried {counted(await cluster.queue(name).retry_dead(), 'dead letter')}."
-        case DeleteDead():
-            found = (await cluster.query(Structures.overview, name, 1)).structures
-            if found and found[0].name == name and found[0].dead > action.count:
-                raise UsageError(
-                    f"nothing was deleted, because there are {found[0].dead:,} dead letters by now"
-                )
-            return f"Deleted {counted(await cluster.queue(name).clear_dead(), 'dead letter')}."
+        case Retry() | Delete():
+            verb = "retried" if isinstance(action, Retry) else "deleted"
+            if reason := await _change(cluster.queue(action.name), verb, job_id(action.id), action.state):
+                raise UsageError(f"job {action.id} was not {verb}, because {reason}")
+            return f"Job {action.id} was {verb}."
+        case RetryDead() | DeleteDead():
+            verb = "retried" if isinstance(action, RetryDead) else "deleted"
+            return await _change_dead(cluster.queue(action.name), verb, list(map(job_id, action.ids)))
         case Unlock():
-            if not await cluster._built_in_locks().submit(LockTable.release, name, action.owner):
+            locks = cluster._built_in_locks()
+            grant = (await locks.query(LockTable.holders, action.name)).get(action.owner)
+            if grant is not None and str(grant.token) != action.token:
+                raise UsageError(f"nothing was unlocked, because {action.owner} has taken the lock again")
+            if grant is None or not await locks.submit(LockTable.release, action.name, action.owner):
                 raise UsageError(f"{action.owner} no longer holds the lock")
             return f"Took the lock away from {action.owner}."
+
+
+async def _change(queue: NamedQueue[Any], verb: _Verb, id_: int, seen: JobState) -> str:
+    """Retry or delete a job if it is still in the state `seen`. Return why not, or ""."""
+    job = await queue.job(id_)
+    if job is not None and job.state != seen:
+        return f"it is {job.state} by now"
+    if job is None or not await (queue.retry(id_) if verb == "retried" else queue.delete(id_)):
+        return f"it is no longer {seen}"
+    return ""
+
+
+async def _change_dead(queue: NamedQueue[Any], verb: _Verb, ids: list[int]) -> str:
+    """Retry or delete dead letters by their IDs.
+
+    `retry_dead` and `clear_dead` would also reach the jobs that have died since the operator was asked.
+    """
+    done = 0
+    for first in range(0, len(ids), _AT_ONCE):
+        changes = (_change(queue, verb, each, "dead") for each in ids[first : first + _AT_ONCE])
+        outcomes = await asyncio.gather(*changes, return_exceptions=True)
+        done += outcomes.count("")
+        for error in outcomes:
+            if isinstance(error, OarlockError):
+                raise UsageError(f"{error}. At least {done:,} of {len(ids):,} were {verb}") from error
+            if isinstance(error, BaseException):
+                raise error
+    if not done:
+        raise UsageError(f"nothing was {verb}, because the chosen jobs are no longer dead")
+    others = f" {len(ids) - done:,} of the chosen jobs had changed meanwhile." if done < len(ids) else ""
+    return f"{verb.capitalize()} {counted(done, 'dead letter')}.{others}"

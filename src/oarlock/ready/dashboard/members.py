@@ -101,6 +101,8 @@ class Members(Live):
     ============  ========================================================================================
     admin         Whether the members report their details. Otherwise, a member's row has only ``name``,
                   ``problem`` and ``state``.
+    attention     How many structures need attention, as a sentence, if the headline is about something
+                  else.
     certificates  One row for each member: ``name``, ``days``, ``severity``, ``problem``.
     ============  ========================================================================================
     """
@@ -114,7 +116,7 @@ class Members(Live):
 
     def view(self) -> dict[str, Any]:
         view = super().view() if self._fetch.is_admin else self._view_of_client()
-        view.update(admin=self._fetch.is_admin, certificates=self._certificates())
+        view.update(admin=self._fetch.is_admin, certificates=self._certificates(), attention="")
         view["findings"] = self._lasting(view["findings"])
         problems = {link.problem for link in self._links.by_url.values()}
         if len(problems) == 1 and (problem := problems.pop()):  # The cause may be this file's token.
@@ -134,10 +136,13 @@ class Members(Live):
             }
             for found, reasons in others[:_FINDINGS_MAX]
         )
-        if troubled and view["severity"] == "fine":
+        if troubled:
             count = counted(len(troubled), "structure" if others else "queue")
-            verb = "needs" if len(troubled) == 1 else "need"
-            view.update(severity="warning", headline=f"The cluster works, but {count} {verb} attention.")
+            attention = f"{count} {'needs' if len(troubled) == 1 else 'need'} attention."
+            if view["severity"] == "fine":
+                view.update(severity="warning", headline=f"The cluster works, but {attention}")
+            else:
+                view.update(attention=attention)
         return view
 
     def _lasting(self, findings: list[dict[str, str]]) -> list[dict[str, str]]:

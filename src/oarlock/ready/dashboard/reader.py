@@ -121,20 +121,21 @@ class Reader:
             )
         return self._link
 
-    async def query(self, link: Link, is_current: bool, method: Callable[..., R], *arguments: Any) -> R:
-        """Run a query of `Structures` or `LockTable` on a member. Unless `is_current`, it needs no quorum."""
+    async def query(self, link: Link, staleness: float, method: Callable[..., R], *arguments: Any) -> R:
+        """Run a query of `Structures` or `LockTable` on a member. Infinite staleness needs no quorum."""
         prefix = LOCKS if method is LockTable.held else ""
         call = encode_query(self._methods.machines[prefix], method, arguments, {}, prefix=prefix)
-        response = await link.ask(Query(call, _STALENESS if is_current else math.inf, self._timeout))
+        response = await link.ask(Query(call, staleness, self._timeout))
         result: R = self._methods.decoder(prefix + method.__name__)(response.value)
         return result
 
     async def _read(self) -> Reading:
         link = self.choose()
         is_current, channel, now = link.is_serving, link.channel, time.time()
-        holders = await self.query(link, is_current, LockTable.held)
+        staleness = _STALENESS if is_current else math.inf
+        holders = await self.query(link, staleness, LockTable.held)
         totals, found = None, list[Explained]()
-        while (page := await self._page(link, is_current, "" if totals is None else totals.next)) is not None:
+        while (page := await self._page(link, staleness, "" if totals is None else totals.next)) is not None:
             totals = page
             found += (Explained(each, explain(each)) for each in page.structures)
         found.sort(key=_urgency)
@@ -143,11 +144,11 @@ class Reader:
             self._record(now, structures, channel)
         return Reading(now, str(link.address), is_current, structures, totals, holders)
 
-    async def _page(self, link: Link, is_current: bool, first: str | None) -> Overview | None:
+    async def _page(self, link: Link, staleness: float, first: str | None) -> Overview | None:
         if first is None:
             return None
         try:
-            return await self.query(link, is_current, Structures.overview, first)
+            return await self.query(link, staleness, Structures.overview, first)
         except UsageError as error:
             if not lacks_query(error):
                 raise

@@ -22,7 +22,7 @@ from oarlock.library.remote.client import Cluster
 from oarlock.ready.dashboard.actions import Action, perform
 from oarlock.ready.dashboard.members import Members
 from oarlock.ready.dashboard.reader import Reader
-from oarlock.ready.dashboard.views import jobs_view, structures_view
+from oarlock.ready.dashboard.views import dead_view, jobs_view, structures_view
 from oarlock.rpc.http2.exchange import Exchange, Handler
 from oarlock.web.files import files_of_page
 from oarlock.web.site import LocalSite, file_handler, is_json_post, say
@@ -57,6 +57,7 @@ class DashboardSite(LocalSite):
             "ticket": members.pages["/ticket"],
             "structures": self._structures,
             "jobs": lambda exchange: self._respond_later(exchange, self._jobs),
+            "dead": lambda exchange: self._respond_later(exchange, self._dead),
             "act": self._act,
         }
         super().__init__(port, {self._secret + name: handler for name, handler in pages.items()})
@@ -84,7 +85,8 @@ class DashboardSite(LocalSite):
             self._invitation = ""
             exchange.respond(303, [("location", self._secret), ("cache-control", "no-store")], b"")
         else:
-            say(exchange, 403, "open the whole address that `oarlock replica dashboard` has printed")
+            advice = "open the whole address that `oarlock replica dashboard` printed at its latest start"
+            say(exchange, 403, advice)
 
     def _structures(self, exchange: Exchange) -> None:
         asked = _parameters(exchange)
@@ -94,6 +96,9 @@ class DashboardSite(LocalSite):
     async def _jobs(self, exchange: Exchange) -> dict[str, Any]:
         asked = msgspec.convert(_parameters(exchange), _JobsQuery, strict=False)
         return await jobs_view(self._reader, asked.queue, asked.state, max(asked.count, 1))
+
+    async def _dead(self, exchange: Exchange) -> dict[str, Any]:
+        return await dead_view(self._reader, _parameters(exchange).get("queue", ""))
 
     def _act(self, exchange: Exchange) -> None:
         async def act(exchange: Exchange) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections import Counter
 from heapq import nlargest, nsmallest
@@ -21,6 +22,8 @@ from oarlock.ready.wording import json_text, shortened
 QUEUES_MAX, SIZES_MAX, HOLDERS_MAX = 30, 12, 30
 """Limits on the rows of the tables. The page's filter finds the others."""
 JOBS_MAX = 500
+DEAD_MAX = 5000
+"""Limit on the dead letters that one action retries or deletes, each with a command of its own."""
 _PAGES_MAX = 20
 """Limit on the requests for one list of jobs, most of whose pages may be empty."""
 _ITEM_CHARACTERS_MAX = 2000
@@ -32,7 +35,7 @@ def structures_view(reader: Reader, wanted: str, opened: str) -> dict[str, Any]:
     """Return the tables for the names that contain `wanted`, and the plots of the queue `opened`."""
     if (reading := reader.latest) is None:
         return {"problem": reader.problem, "age": None}
-    wanted = wanted.casefold()
+    wanted = wanted.strip().casefold()
     matching = [each for name, each in reading.structures.items() if wanted in name.casefold()]
     queues = [each for each in matching if each.summary.kind == "queue"]
     holders = [each for each in reading.holders if wanted in f"{each.name}\0{each.owner}".casefold()]
@@ -52,7 +55,6 @@ def structures_view(reader: Reader, wanted: str, opened: str) -> dict[str, Any]:
                 for each in nsmallest(HOLDERS_MAX, holders, lambda each: (-each.waiters, each.name))
             ],
         ),
-        "attention": sum(each.needs_attention for each in reading.structures.values()),
         "unused": _unused(reader, reading),
         "opened": _opened(reader, reading, opened),
     }
@@ -96,20 +98,34 @@ def _queue(reader: Reader, found: Explained, samples: int) -> dict[str, Any]:
 
 async def jobs_view(reader: Reader, queue: str, state: JobState, count: int) -> dict[str, Any]:
     """Return the first jobs in a state, and the most common errors among up to `JOBS_MAX` of them."""
-    link, count = reader.choose(), min(count, JOBS_MAX)
-    page, jobs, has_more = Page(0.0, []), list[dict[str, Any]](), False
-    for _ in range(_PAGES_MAX):
-        page = await reader.query(link, link.is_serving, Structures.queue_jobs, queue, state, page.next)
-        jobs += job_rows(page)
-        if not (has_more := page.next is not None) or len(jobs) >= count:
-            break
+    count = min(count, JOBS_MAX)
+    pages = await _pages(reader, queue, state, count)
+    jobs = [job for page in pages for job in job_rows(page)]
     errors = Counter(job["error"].partition("\n")[0] for job in jobs if job["error"])
     return {
         "jobs": list(map(_job, jobs[:count])),
-        "more": has_more or len(jobs) > count,
+        "more": pages[-1].next is not None or len(jobs) > count,
         "examined": len(jobs),
         "errors": errors.most_common(_ERRORS_MAX),
     }
+
+
+async def dead_view(reader: Reader, queue: str) -> dict[str, Any]:
+    """Return the IDs of the dead letters that an action on all of them would mean now."""
+    pages = await _pages(reader, queue, "dead", DEAD_MAX)
+    ids = [str(job.history.job) for page in pages for job in page.jobs]
+    return {"ids": ids[:DEAD_MAX], "more": pages[-1].next is not None or len(ids) > DEAD_MAX}
+
+
+async def _pages(reader: Reader, queue: str, state: JobState, count: int) -> list[Page]:
+    """Read a listing until it has `count` jobs. With a quorum, it reflects every action that has ended."""
+    link, pages, first = reader.choose(), list[Page](), None
+    staleness = 0.0 if link.is_serving else math.inf
+    for _ in range(_PAGES_MAX):
+        pages.append(await reader.query(link, staleness, Structures.queue_jobs, queue, state, first))
+        if (first := pages[-1].next) is None or sum(len(page.jobs) for page in pages) >= count:
+            break
+    return pages
 
 
 def _job(job: dict[str, Any]) -> dict[str, Any]:

@@ -55,22 +55,26 @@ export class View {
       const began = performance.now();
       try {
         const answer = await fetch("live", { signal: AbortSignal.timeout(TIMEOUT) });
-        if (!answer.ok) throw new Error(await answer.text());
-        this.draw(await answer.json());
-        this.answeredAt = performance.now();
+        if (answer.ok) {
+          this.draw(await answer.json());
+          this.answeredAt = performance.now();
+        } else {
+          this.growOld("no longer serves this address", (await answer.text()).trim());
+        }
       } catch {
-        this.growOld();
+        this.growOld("does not answer", "if it has ended, start it again, and open the address that it prints");
       }
       await new Promise((done) => setTimeout(done, Math.max(0, began + PERIOD - performance.now())));
     }
   }
 
-  /** The program is gone, so nothing on the page is current. */
-  growOld() {
+  /** The program is gone, or another run of it has the port, so nothing on the page is current. */
+  growOld(problem, advice) {
     const age = ago((performance.now() - this.answeredAt) / 1000);
     set(this.main, "data-old", true);
     set(this.headline, "class", "critical");
-    say(this.headline, `${this.program} does not answer. Everything below is from ${age}.`);
+    say(this.headline, `${this.program} ${problem}. Everything below is from ${age}.`);
+    say(this.advice, advice);
   }
 
   draw(cluster) {

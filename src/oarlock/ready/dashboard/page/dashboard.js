@@ -5,9 +5,9 @@
 import { Actions } from "./actions.js";
 import { html, say, set } from "./dom.js";
 import { View, section } from "./live.js";
-import { Poll, Table, ask, counted, duration, fill, number, rate, size } from "./parts.js";
+import { Poll, Table, ask, button, counted, duration, fill, number, rate, size } from "./parts.js";
 import { drawSparkline, sparkline } from "./plots.js";
-import { QueueSection, button } from "./queue.js";
+import { QueueSection } from "./queue.js";
 
 const PERIOD = 1000;
 const OLD = 15; // seconds after which the page states the age of a reading
@@ -15,13 +15,14 @@ const OLD = 15; // seconds after which the page states the age of a reading
 class Dashboard extends View {
   constructor() {
     super("dashboard", "oarlock replica dashboard");
-    this.actions = new Actions(() => [this.poll, this.opened.poll].forEach((poll) => poll.now()));
+    this.actions = new Actions(() => Promise.all([this.poll.now(), this.opened.poll.now()]));
     this.opened = new QueueSection(this.actions);
     this.filter = html("input", { "aria-label": "Filter by name", placeholder: "Filter by name", oninput: () => this.poll.now() });
     this.header.querySelector("nav").prepend(this.filter);
     this.staleness = html("p", { id: "staleness", role: "status" });
     this.attention = html("p", { id: "attention" });
     this.unused = html("p", { id: "unused" });
+    this.missing = html("p", { id: "missing", role: "status" });
     this.queues = new Table("Queue", "Status", "#Waiting", "Trend", "#Oldest", "#Delayed", "#Running", "#Dead", "#Added/s", "#Done/s", "#Idle workers");
     this.locks = new Table("Lock", "Holder", "#Waiters", "Next waiter", "#Token", "Action");
     this.sizes = new Table("Structure", "Kind", "#Items", "#Size", "#Budget", "Used");
@@ -31,9 +32,10 @@ class Dashboard extends View {
     this.stored = html(
       "div",
       { id: "stored" },
-      section("Queues", ...this.queues.parts, this.unused),
+      section("Queues", ...this.queues.parts, this.unused, this.missing),
       this.opened.element,
-      html("div", { class: "pair" }, section("Locks", ...this.locks.parts), section("Sizes", this.total, ...this.sizes.parts)),
+      section("Locks", ...this.locks.parts),
+      section("Sizes", this.total, ...this.sizes.parts),
     );
     const [top, , members] = this.main.children;
     top.append(this.attention, this.staleness);
@@ -47,6 +49,7 @@ class Dashboard extends View {
   draw(cluster) {
     super.draw(cluster.admin ? cluster : { ...cluster, members: [] });
     document.title = `${cluster.severity === "fine" ? "" : "⚠ "}Oarlock dashboard`;
+    say(this.attention, cluster.attention);
     this.rows.closest(".wide-table").hidden = !cluster.admin;
     for (const list of [this.elections, this.story]) list.parentElement.hidden = list.children.length === 0;
     this.heartbeats.draw({ rows: cluster.admin ? [] : cluster.members }, "", nameOf, () => this.heartbeats.row(), (row, member) => {
@@ -67,9 +70,9 @@ class Dashboard extends View {
     say(this.staleness, stalenessOf(found));
     if (found.queues) {
       set(this.stored, "data-read-only", found.readOnly);
-      say(this.attention, found.attention ? `Queues and other structures that need attention: ${number(found.attention)}.` : "");
+      say(this.missing, openedName() && !found.opened ? `There is no queue named "${openedName()}".` : "");
       say(this.unused, found.unused.length ? `Workers also wait for queues that have never had a job: ${found.unused.join(", ")}.` : "");
-      const none = (things) => (this.filter.value ? `No ${things} match the filter.` : `There are no ${things}.`);
+      const none = (things) => (this.filter.value.trim() ? `No ${things} match the filter.` : `There are no ${things}.`);
       const own = "The members run a class of their own, and have no named structures.";
       this.drawQueues(found.queues, isOld, found.totals ? none("queues") : own);
       this.drawLocks(found.locks, none("held locks"));
@@ -97,12 +100,12 @@ class Dashboard extends View {
   }
 
   drawLocks(table, empty) {
-    const make = ({ name, owner }) => {
+    const make = ({ name, owner, token }) => {
       const details = `${owner} is told at once. The next waiter gets the lock, even if a holder that hangs is still at work.`;
-      const unlock = () => this.actions.confirm({ act: "unlock", name, owner }, "Unlock", `Take ${name} away from its holder?`, details);
+      const unlock = () => this.actions.confirm({ act: "unlock", name, owner, token }, "Unlock", `Take ${name} away from its holder?`, details);
       return this.locks.row("", "", "", "", "", button("Unlock", unlock));
     };
-    this.locks.draw(table, empty, (lock) => JSON.stringify([lock.name, lock.owner]), make, (row, lock) => {
+    this.locks.draw(table, empty, (lock) => JSON.stringify([lock.name, lock.owner, lock.token]), make, (row, lock) => {
       write(row, [lock.name, lock.owner, number(lock.waiters), lock.next_waiter || "–", lock.token]);
     });
   }

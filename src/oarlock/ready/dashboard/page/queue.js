@@ -1,7 +1,7 @@
 // The section of one queue: why it is stuck, its plots, and its jobs.
 
 import { each, html, say, set } from "./dom.js";
-import { Poll, ask, counted, duration, keyed, number, rate } from "./parts.js";
+import { Poll, ask, button, counted, duration, keyed, number, rate } from "./parts.js";
 import { Plot } from "./plots.js";
 
 const PERIOD = 2000;
@@ -21,7 +21,12 @@ export class QueueSection {
       new Plot("Age", { oldest: "oldest waiting job" }, duration),
     ];
     this.tabs = STATES.map((state) => html("button", { type: "button", onclick: () => this.list(state) }));
-    this.bulk = html("span", { class: "bulk" }, button("Retry all", () => this.retryDead()), button("Delete all", () => this.deleteDead()));
+    this.bulk = html(
+      "span",
+      { class: "bulk" },
+      button("Retry all", () => this.confirmDead("retry_dead", "Retry", "They join the queue with new attempts.")),
+      button("Delete all", () => this.confirmDead("delete_dead", "Delete", "This cannot be undone.")),
+    );
     this.errors = html("ul", { class: "errors" });
     this.jobs = html("ol", { class: "jobs" });
     this.note = html("p", { class: "note" });
@@ -90,7 +95,7 @@ export class QueueSection {
 
   makeJob() {
     const name = this.queue.name;
-    const retry = button("Retry", () => this.actions.send({ act: "retry", name, id: row.item.id }));
+    const retry = button("Retry", () => this.actions.send({ act: "retry", name, id: row.item.id, state: row.item.state }));
     const remove = button("Delete", () => {
       const { id, state, item, worker } = row.item;
       const held = state === "running" ? `\n${worker ?? "Its worker"} may still finish it.` : "";
@@ -106,22 +111,16 @@ export class QueueSection {
     return Object.assign(row, { parts });
   }
 
-  retryDead() {
-    const { name, dead } = this.queue;
-    const question = `Retry the dead letters of ${name}?`;
-    this.actions.confirm({ act: "retry_dead", name }, `Retry ${counted(dead, "job")}`, question, "They join the queue with new attempts.");
+  /** Ask about the jobs that are dead now. The action names them, so it spares those that die later. */
+  async confirmDead(act, verb, effect) {
+    const { name } = this.queue;
+    const { ids, more, problem } = await ask("dead", { queue: name }).catch((error) => ({ problem: error.message }));
+    if (problem) return this.actions.tell(`The dead letters cannot be read: ${problem}`, true);
+    if (ids.length === 0) return this.actions.tell(`${name} has no dead letters any more.`);
+    const which = more ? `first ${counted(ids.length, "dead letter")}` : "dead letters";
+    const rest = more ? `\nThere are more. oarlock replica ${verb.toLowerCase()} NAME --dead covers all.` : "";
+    this.actions.confirm({ act, name, ids }, `${verb} ${counted(ids.length, "job")}`, `${verb} the ${which} of ${name}?`, effect + rest);
   }
-
-  deleteDead() {
-    const { name, dead } = this.queue;
-    const question = `Delete the dead letters of ${name}?`;
-    this.actions.confirm({ act: "delete_dead", name, count: dead }, `Delete ${counted(dead, "job")}`, question, "This cannot be undone.");
-  }
-}
-
-/** Create a button that changes the cluster. */
-export function button(label, onclick) {
-  return html("button", { type: "button", class: "act", onclick }, label);
 }
 
 function drawJob({ parts }, job) {
