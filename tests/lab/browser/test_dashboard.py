@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 from playwright.sync_api import expect
@@ -13,6 +13,7 @@ from playwright.sync_api import expect
 import oarlock.sync
 from oarlock.library.named.state.registry import NAMES_MAX
 from oarlock.library.named.state.structures import Structures
+from oarlock.server.processes import PortReservation
 from oarlock.sync.in_memory import InMemoryMember
 from tests.lab.browser.reader import violations
 from tests.polling import PATIENCE
@@ -21,6 +22,16 @@ from tests.ready.dashboards import dashboard, ready_cluster
 pytestmark = [pytest.mark.peers, pytest.mark.processes]
 
 HOSTILE = "<img src=x onerror=\"document.title='taken'\">&amp;#?=/</script>"
+CLICK_AGAIN = """(button, detail) => {
+  window.clickedAgain = false;
+  const again = ({ clientX, clientY }) => setTimeout(() => {
+    const click = new MouseEvent("click", { bubbles: true, detail });
+    document.elementFromPoint(clientX, clientY).dispatchEvent(click);
+    window.clickedAgain = true;
+  }, 300);
+  button.addEventListener("click", again, { once: true });
+}"""
+"""A script that follows the next click on a button with another one at the same point."""
 
 
 @pytest.fixture
@@ -97,6 +108,101 @@ def test_a_failed_job_is_found_retried_and_seen_to_finish(member, aside, open_pa
         page.get_by_role("button", name="Delete 1 job").click()
         expect(page.locator("#outcome")).to_have_text("Deleted 1 dead letter.")
         assert aside(mail.size) == 0
+
+
+def dead(queue):
+    return [job.id for job in queue.jobs("dead")]
+
+
+def test_a_button_that_is_pressed_twice_retries_one_job(member, aside, open_page):
+    mail = member.client.queue("mail", int)
+    jobs = [aside(fail, mail, number, "no such user") for number in range(6)]
+    with visit(open_page, "--endpoints", member.url, fragment="#queue=mail", height=1200) as page:
+        for place, clicks in enumerate((2, 1)):  # Some browsers report a double tap as two single clicks.
+            retry = page.get_by_role("button", name=f"Retry job {jobs[place]}")
+            retry.hover()
+            # The page sends the second click itself, because a busy machine would delay one from here.
+            retry.evaluate(CLICK_AGAIN, clicks)
+            retry.click()
+            expect(retry).to_have_count(0)
+            page.wait_for_function("() => window.clickedAgain")
+            expect(page.locator("#outcome")).to_have_text(f"Job {jobs[place]} was retried.")
+
+        page.get_by_role("button", name=f"Retry job {jobs[2]}").focus()
+        page.keyboard.down("Enter")
+        page.keyboard.down("Enter")
+        expect(page.locator(".jobs > li:focus")).to_contain_text(f"Job {jobs[3]}")
+        page.keyboard.down("Enter")
+        page.keyboard.up("Enter")
+        expect(page.get_by_role("button", name="3 waiting")).to_be_visible()
+        expect(page.locator("#outcome")).not_to_contain_text("Failed")
+        assert aside(dead, mail) == jobs[3:]
+
+
+def test_a_dialog_only_affects_what_it_was_opened_for(member, aside, open_page, monkeypatch):
+    # A client in another language may use one owner for all its turns.
+    monkeypatch.setattr("oarlock.library.access.Access.new_owner", lambda _: "host/1/owner")
+    mail, lock = member.client.queue("mail", int), member.client.lock("report", ttl=3600)
+    aside(fail, mail, 0, "no such user")
+    aside(lock.__enter__)
+    with visit(open_page, "--endpoints", member.url, fragment="#queue=mail") as page:
+        dialog, outcome = page.get_by_role("dialog"), page.locator("#outcome")
+        for verb, past in (("Delete", "deleted"), ("Retry", "retried")):
+            page.get_by_role("button", name=f"{verb} all").click()
+            expect(dialog).to_contain_text(f"{verb} 1 job")
+            aside(mail.clear_dead)
+            other = aside(fail, mail, 1, "mailbox full")
+            dialog.get_by_role("button", name=verb).click()
+            expect(outcome).to_contain_text(f"nothing was {past}")
+            assert aside(dead, mail) == [other]
+
+        page.get_by_role("button", name="Unlock").click()
+        aside(lock.__exit__, None)
+        lock = member.client.lock("report", ttl=3600)
+        aside(lock.__enter__)
+        dialog.get_by_role("button", name="Unlock").click()
+        expect(outcome).to_contain_text("has taken the lock again")
+    aside(lock.__exit__, None)  # This raises if the lock was lost.
+
+
+def test_the_page_is_legible_and_says_what_it_finds(member, aside, open_page, monkeypatch):
+    aside(fail, member.client.queue("accounts", int), 0, "no such user")
+    monkeypatch.setattr("socket.gethostname", lambda: "web-7d4b9c6f5d-x2x7q")
+    held, waiting = (member.client.lock("nightly-report", ttl=3600) for _ in range(2))
+    aside(held.__enter__)
+    waiter = threading.Thread(target=waiting.run, args=[lambda _: None], daemon=True)
+    waiter.start()
+    with visit(open_page, "--endpoints", member.url, fragment="#queue=nope") as page:
+        expect(page.get_by_text('There is no queue named "nope".')).to_be_visible()
+        expect(page.locator("#headline")).to_have_text("The cluster works, but 1 queue needs attention.")
+        expect(page.get_by_text("attention")).to_have_count(1)
+        assert page.locator("#outcome").bounding_box()["height"] == 0
+        expect(row(page, "Locks", "nightly-report").get_by_text("web-")).to_have_count(2)
+        assert row(page, "Locks", "nightly-report").bounding_box()["height"] < 60
+        for width in (1280, 800, 375):
+            page.set_viewport_size({"width": width, "height": 800})
+            assert page.locator("[aria-label=Locks] .wide-table").evaluate(
+                "(e) => e.scrollWidth <= e.clientWidth"
+            )
+
+        page.get_by_label("Filter by name").fill(" accounts ")
+        expect(page.get_by_text("No held locks match the filter.")).to_be_visible()
+        expect(row(page, "Queues", "accounts")).to_be_visible()
+    aside(held.__exit__, None)
+    waiter.join(PATIENCE)
+
+
+def test_an_old_tab_advises_to_open_the_new_address(member, open_page):
+    with closing(PortReservation()) as ports:
+        options = "--endpoints", member.url, "--port", ports.take()
+        with dashboard(*options) as address:
+            page = open_page(address, ready="#headline:not(:empty)")
+        advice = page.locator("#headline + .advice")
+        expect(advice).to_contain_text("start it again")
+        with dashboard(*options):
+            expect(page.locator("#headline")).to_contain_text("no longer serves this address")
+            expect(advice).to_contain_text("printed at its latest start")
+            assert all("Failed to load resource" in error for error in open_page.leave())
 
 
 def test_markup_stays_text_among_20000_structures(member, aside, open_page):
