@@ -532,6 +532,7 @@ class ReplicaCheck:
         if found.mismatch is not None:
             self._report(self._commands_since_equal(index), index, found.mismatch, keys=found.differing)
         if found.verdict is Verdict.WRONG:
+            self._machine.backend.note_outvoted(found.differing)
             self._replace_from(found.sources, adopts=False)
         elif found.verdict is Verdict.DISPUTED and self._machine.snapshots_enabled:
             self._settle_dispute(stated, found.differing)

@@ -16,7 +16,7 @@ from oarlock.machine.declare import StateMachine
 from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.ports import Capture, Command
 from oarlock.machine.snapshots.format import DecodedSnapshot
-from oarlock.machine.snapshots.state_sums import Checkable, StateSums
+from oarlock.machine.snapshots.state_sums import Checkable, StateSums, SumKey
 
 T = TypeVar("T")
 Dispatch = Callable[[Sequence[Command], int], list[Any]]
@@ -231,6 +231,9 @@ class Backend(ABC):
     def without_local(self, sums: StateSums) -> StateSums:
         """Remove the checksums of what may differ between members."""
         return sums
+
+    def note_outvoted(self, keys: Sequence[SumKey]) -> None:  # noqa: B027
+        """Note the checksums in which this member differs, before it takes the majority's state."""
 
     def describe(self) -> tuple[dict[str, Types], list[tuple[str, str, str]]]:
         """Return `ClassSchema.state` and `ClassSchema.names`."""

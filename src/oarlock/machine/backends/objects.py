@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, TypeVar
 
@@ -11,13 +11,12 @@ from oarlock.machine.analysis.contents import all_attributes
 from oarlock.machine.annotations import annotated_names
 from oarlock.machine.backends.base import Backend
 from oarlock.machine.backends.originals import Originals
+from oarlock.machine.backends.query_changes import QueryChanges
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.encoding.atoms import ATOMS
-from oarlock.machine.encoding.former_names import DECLARATION, check_former_names, former_names
-from oarlock.machine.encoding.graph import caches_of
+from oarlock.machine.encoding.former_names import DECLARATION, check_former_names
 from oarlock.machine.evolution.nodes import Types, is_listed
 from oarlock.machine.levels import Since
 from oarlock.machine.parts import by_prefix, replaced_attributes
@@ -33,8 +32,8 @@ from oarlock.machine.snapshots.state_sums import (
     Checkable,
     KnownSums,
     StateSums,
+    SumKey,
     columns_of,
-    parse_key,
 )
 from oarlock.machine.snapshots.undo import resetting_changes
 from oarlock.machine.snapshots.writer import StateWriter
@@ -91,9 +90,10 @@ class ObjectBackend(Backend):
         self._originals = Originals(machine, self.surprises)
         with suppress(Exception):  # see `_live_sums`
             self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
-        self._owners = {"": machine} | ({} if self._methods is None else self._methods.whole_parts())
-        self._local: dict[str, set[str]] = {}
-        """The attributes that queries have changed, by the path of their part."""
+        parts = {} if self._methods is None else self._methods.whole_parts()
+        self._query_changes = QueryChanges(
+            machine, parts, self.classes(), self.surprises, can_repair=self.can_snapshot
+        )
         self._queried = False
         self._has_pure_queries = vars(type(machine)).get("__oarlock_pure_queries__", False)
         """Whether the class itself, not one of its bases, declares that no query changes an attribute."""
@@ -127,36 +127,13 @@ class ObjectBackend(Backend):
 
     def read(self, query: Callable[[], T]) -> T:
         self._queried = True
-        if self._has_pure_queries:
-            return query()
-        outlines = [*map(_outline, self._owners.values())]
-        try:
-            return query()
-        finally:
-            for (path, owner), before in zip(self._owners.items(), outlines, strict=True):
-                if (after := _outline(owner)) != before:
-                    self._note_local(path, (name for name in after if after[name] != before.get(name, ())))
-
-    def _note_local(self, path: str, names: Iterable[str]) -> None:
-        for name in names:
-            if name not in caches_of(type(self._owners[path])):
-                stored = former_names(type(self._owners[path])).get(name, name)
-                self._local.setdefault(path, set()).add(stored)
-                self.surprises[f"{path}.{name}"] = (
-                    f"a query changes the attribute {f'{path}.{name}'.lstrip('.')}, so the members do not "
-                    "compare it: let queries only read it (a defaultdict with `get`), or "
-                    f"{declare_cache(type(self._owners[path]), name)}"
-                )
+        return query() if self._has_pure_queries else self._query_changes.run(query)
 
     def without_local(self, sums: StateSums) -> StateSums:
-        kept: StateSums = {}
-        for text, each in sums.items():
-            key = parse_key(text)
-            if key.column is None and key.part in self._local:
-                kept[f"{text}:{each:x}"] = 1  # A sum of the whole part can only show that states are equal.
-            elif key.attribute not in self._local.get(key.part, ()):
-                kept[text] = each
-        return kept
+        return self._query_changes.without_local(sums)
+
+    def note_outvoted(self, keys: Sequence[SumKey]) -> None:
+        self._query_changes.note_outvoted(keys)
 
     def capture(
         self,
@@ -306,16 +283,4 @@ def _replaced_batteries(machine: StateMachine) -> dict[str, str]:
         for prefix, owner in by_prefix(machine).items()
         for name, method in replaced_attributes(type(owner)).items()
         if issubclass(type(getattr(owner, "__dict__", {}).get(name)), GenericMachine)
-    }
-
-
-def _outline(machine: StateMachine) -> dict[str, Any]:
-    """Return what is cheap to see of each attribute: its size, or its value if it is a scalar."""
-    return {
-        name: len(each)
-        if issubclass(type(each), (dict, list, set))  # `isinstance` would wake a lazy proxy.
-        else each
-        if type(each) in ATOMS
-        else type(each)
-        for name, each in vars(machine).items()
     }

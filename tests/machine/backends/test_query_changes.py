@@ -1,0 +1,158 @@
+"""A query leaves no change in the attributes that commands use."""
+
+from __future__ import annotations
+
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+from oarlock import StateMachine, UsageError, command
+from oarlock.batteries import Dict
+from oarlock.library.consistency.replay_check import state_sums
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.clock import QueryClock
+from oarlock.machine.levels import LEVEL
+from oarlock.machine.snapshots.state_sums import SumKey
+
+
+class Bank(StateMachine, caches=["memo"]):
+    balances: defaultdict[str, int]
+    recent: OrderedDict[str, int]
+    log: list[str]
+    closed: set[str]
+    rate: Decimal
+    serial: int = 0
+    hits: int = 0
+
+    def __init__(self) -> None:
+        self.balances = defaultdict(int, bob=1)
+        self.recent = OrderedDict(bob=1, eve=2)
+        self.log, self.closed, self.rate = ["opened"], set(), Decimal(1)
+        self.memo: dict[str, int] = {}
+
+    @command
+    def deposit(self, name: str) -> None:
+        self.serial += 1
+        self.balances[name] += int(self.rate)
+        self.recent[name] = self.serial
+        self.closed.discard(name)
+        self._note(name)
+
+    def _note(self, name: str) -> None:
+        self.log.append(name)
+        self.memo.clear()
+
+
+class Branch(StateMachine):
+    bank: Bank
+
+    def __init__(self) -> None:
+        self.bank = Bank()
+
+
+def member(machine: StateMachine) -> MachineAdapter:
+    adapter = MachineAdapter(machine)
+    adapter.extensions.enable(LEVEL)
+    return adapter
+
+
+def ask(adapter: MachineAdapter, query: Callable[[], Any]) -> Any:
+    return adapter.read(query, QueryClock(0))
+
+
+def add_in_front(bank: Bank) -> None:
+    bank.recent["ann"] = 3
+    bank.recent.move_to_end("ann", last=False)
+
+
+@pytest.mark.parametrize("make", [Bank, Branch])
+@pytest.mark.parametrize(
+    "query",
+    [
+        lambda bank: bank.balances["ann"] + bank.balances["eve"],
+        lambda bank: setattr(bank, "serial", 7),
+        lambda bank: setattr(bank, "rate", Decimal(2)),
+        lambda bank: setattr(bank, "log", []),
+        lambda bank: delattr(bank, "rate"),
+        lambda bank: bank.closed.add("ann"),
+        add_in_front,
+    ],
+)
+def test_a_change_is_undone_and_the_attribute_is_still_compared(make: type, query: Any) -> None:
+    adapter = member(machine := make())
+    bank, sums = getattr(machine, "bank", machine), state_sums(adapter)
+    ask(adapter, lambda: query(bank))
+    assert vars(bank) == vars(Bank())
+    assert state_sums(adapter) == sums
+    assert not adapter.backend.surprises
+
+
+def test_a_query_keeps_its_result_or_its_exception() -> None:
+    adapter = member(bank := Bank())
+    assert ask(adapter, lambda: bank.balances["ann"] + 5) == 5
+    with pytest.raises(ZeroDivisionError):
+        ask(adapter, lambda: 1 / bank.balances["ann"])
+    assert bank.balances == {"bob": 1}
+
+
+@pytest.mark.parametrize("make", [Bank, Branch])
+def test_caches_and_attributes_that_no_command_uses_keep_their_changes(make: type) -> None:
+    adapter = member(machine := make())
+    bank = getattr(machine, "bank", machine)
+
+    def query() -> int:
+        bank.hits += 1
+        return bank.memo.setdefault("ann", bank.balances["ann"])
+
+    ask(adapter, query)
+    assert (bank.hits, bank.memo, bank.balances) == (1, {"ann": 0}, {"bob": 1})
+    [warning] = adapter.backend.surprises.values()
+    assert "hits, so the members do not compare it" in warning
+    compared = " ".join(state_sums(adapter))
+    assert ("hits" in compared, "balances" in compared) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("name", "query"),
+    [("log", lambda bank: bank.log.insert(0, "asked")), ("balances", lambda bank: bank.balances.pop("bob"))],
+)
+def test_a_query_fails_if_its_change_cannot_be_undone(name: str, query: Any) -> None:
+    adapter = member(bank := Bank())
+    with pytest.raises(UsageError, match=f"changed {name}, which commands use, and that cannot be undone"):
+        ask(adapter, lambda: query(bank))
+    assert f"|{name}" in state_sums(adapter), "the majority is to repair this member"
+
+
+def test_an_attribute_that_queries_change_has_a_member_repaired_only_once() -> None:
+    adapter = member(bank := Bank())
+    ask(adapter, lambda: bank.balances["ann"])
+    adapter.backend.note_outvoted([SumKey("", "log")])
+    assert {"|log", "|balances"} <= state_sums(adapter).keys()
+    adapter.backend.note_outvoted([SumKey("", "log"), SumKey("", "balances")])
+    assert {"|log", "|balances"} & state_sums(adapter).keys() == {"|log"}
+
+
+def test_a_command_that_computes_names_makes_no_query_fail() -> None:
+    class Generic(StateMachine):
+        stock: dict[str, int]
+        asked: list[str]
+
+        def __init__(self) -> None:
+            self.stock, self.asked = {"oar": 1}, ["sail"]
+
+        @command
+        def put(self, table: str, key: str) -> None:
+            getattr(self, table)[key] = 1
+
+    adapter = member(machine := Generic())
+    ask(adapter, lambda: (machine.stock.setdefault("sail", 0), machine.asked.append("oar")))
+    assert (machine.stock, machine.asked) == ({"oar": 1}, ["sail", "oar"])
+
+
+def test_the_internals_of_a_battery_are_left_alone() -> None:
+    adapter = member(table := Dict[str, int]())
+    ask(adapter, lambda: setattr(table, "_replaced_values", []))
+    assert not adapter.backend.surprises
