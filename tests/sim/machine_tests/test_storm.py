@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.batteries import Dict
 from oarlock.sim import StormFailed, storm
 from tests.sim import storm_machines as machines
 
@@ -141,6 +142,36 @@ def test_a_field_that_snapshot_omits_is_found() -> None:
 def test_a_restore_that_changes_the_state_is_found() -> None:
     with pytest.raises(StormFailed, match=r"(?s)Crooked.*restored|Crooked.restore does not restore"):
         storm(machines.Crooked, **ONE)
+
+
+class Logins(oarlock.StateMachine):
+    tokens: Dict[int, int]
+    refused: int = 0
+
+    def __init__(self) -> None:
+        self.tokens = Dict[int, int]()
+
+    @oarlock.command
+    def log_in(self, user: int) -> None:
+        self.tokens.set(user, 1, ttl=0.01)
+
+    @oarlock.command
+    def refuse(self) -> None:
+        raise PermissionError("no")
+
+
+class CountedLogins(Logins):
+    @oarlock.command
+    def refuse(self) -> None:
+        self.refused += 1
+        raise PermissionError("no")
+
+
+@pytest.mark.slow
+def test_a_command_that_raises_is_blamed_for_its_own_changes_but_not_for_keys_that_expire() -> None:
+    assert storm(Logins, **ONE).commands > 5
+    with pytest.raises(StormFailed, match=r"after it had changed the state\s+state\['refused'\]"):
+        storm(CountedLogins, **ONE)
 
 
 def test_a_query_that_changes_the_state_is_found() -> None:

@@ -23,6 +23,7 @@ from oarlock.machine import Capture, CaptureFailed, Command, StateMachine
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.backends.entries import Diverged
+from oarlock.machine.built_in.extensions import encode_enable
 from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.declare import queries_of
 from oarlock.machine.encoding.round_trip import changed_type
@@ -162,6 +163,8 @@ class ReplicaUnderTest(WithAbilities):
         return results
 
     def _apply(self, command: Command) -> Any:
+        if self._atomic:
+            self._expire_keys(command)
         before = self.state() if self._atomic and self._before is None else self._before
         result, shown, state = self.execute(command)
         self._before = state
@@ -177,6 +180,15 @@ class ReplicaUnderTest(WithAbilities):
                 "An exception does not roll back changes: validate first. To allow this, pass atomic=False.",
             )
         return result
+
+    def _expire_keys(self, command: Command) -> None:
+        """Delete the keys that are due at a command's time, so that the command is not blamed for that."""
+        if self.adapter.extensions.next_expiry <= command.time / 1000:
+            # Only an entry moves the clock. This one has no other effect, since the level is enabled.
+            idle = msgspec.structs.replace(command, data=encode_enable(LEVEL), request=None)
+            with self.environment.entered():
+                apply_inline(self.adapter, [idle], self.applied_index)
+            self._before = None
 
     def execute(self, command: Command) -> tuple[Any, Canonical, Canonical]:
         """Return the result, and the canonical forms of the result and of the resulting state."""
