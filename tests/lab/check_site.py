@@ -98,6 +98,7 @@ class Checks:
         print(f"  first picture after {milliseconds:.0f} ms and {size / 1000:.0f} kB, uncompressed")
         self._expect(milliseconds <= 1000 and size <= 300_000, "the first picture is too slow or too large")
         expect(page.get_by_role("progressbar")).to_be_visible()
+        page.wait_for_function("document.querySelector('progress').value > 0")
         page.get_by_role("button", name="Next").click()
         page.get_by_role("button", name="Write x=1").click()
         expect(page.locator("#requests")).to_have_text("Client to n1: write x=1 → done")
@@ -135,6 +136,7 @@ class Checks:
         page.goto(link(self._url, [(0, "cluster 5"), (0.05, "time_out 1")], 1))
         page.get_by_role("button", name="n1, leader").click()
         page.get_by_role("button", name="stop", exact=True).click()
+        expect(page.get_by_role("button", name="n1, stopped")).to_be_visible()
         page.get_by_role("button", name="to the end").click()
         expect(page.locator("#ring .member.leader")).to_contain_text("term 3")
         page.locator("#story button", has_text="is elected leader of term 3").click()
@@ -163,7 +165,7 @@ class Checks:
             expect(page.locator("#violation")).to_contain_text("Violated")
         page.get_by_label("name=value").fill("<b>=1")
         page.get_by_role("button", name="write", exact=True).click()
-        expect(page.get_by_role("alert")).to_contain_text("'<b>' is not a name")
+        expect(page.get_by_role("alert")).to_contain_text("To write, type name=value")
         page.context.close()
 
     def check_exercises(self) -> None:
@@ -206,6 +208,11 @@ class Checks:
 
     def _check_mistakes(self, page: Page) -> None:
         page.set_viewport_size(PHONE)
+        for body, caption in ((COUNTS_OLD_TERMS, "The shortest run"), ("pass", "Oarlock's own rules")):
+            page.get_by_label("Your Python code").fill(file_with(new_commit_index=body))
+            page.get_by_role("button", name="Check", exact=True).click()
+            expect(page.locator("#caption")).to_contain_text(caption)
+        expect(page.locator("#violation")).to_be_hidden()
         for body, message in {
             "while True: pass": "endless loop",
             "return majority(size)": "RecursionError",

@@ -40,7 +40,8 @@ def storm(seed: int, seconds: float = 30.0) -> list[list[object]]:
                     f"time_out {one}",
                     f"transfer {one}",
                     f"remove {one}",
-                    *(f"snapshot {each}" for each in (one, other)),
+                    f"snapshot {one}",
+                    f"snapshot {other} 0.1",
                 ]
             )
         commands.append([round(rng.uniform(0.5, seconds), 3), text])

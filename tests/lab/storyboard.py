@@ -1,4 +1,4 @@
-"""Writes a screenshot and the visible text of every step of the first five lessons, for a proofreader.
+"""Writes a screenshot and the visible text of every step of every lesson, for a proofreader.
 
 python -m tests.lab.storyboard FOLDER
 """
@@ -10,7 +10,7 @@ from pathlib import Path
 
 from playwright.sync_api import expect, sync_playwright
 
-from oarlock.lab.lessons import CHAPTERS
+from oarlock.lab.lessons import LESSONS
 from tests.lab.browser.reader import TEXT, launch, running_lab, turn
 
 
@@ -24,14 +24,15 @@ def main() -> None:
         browser = launch(playwright)
         page = browser.new_page(viewport={"width": 1280, "height": 900}, reduced_motion="reduce")
         page.goto(lab)
-        for number, lesson in enumerate(CHAPTERS["The basics"], 1):
+        for number, lesson in enumerate(LESSONS, 1):
             steps = [step for scene in lesson.scenes for step in scene.steps]
             for position, step in enumerate([*steps, None], 1):
                 expect(page.locator("#step")).to_have_text(f"{position} of {len(steps) + 1}")
-                name = f"{number}-{lesson.name}-{position:02}.png"
+                name = f"{number:02}-{lesson.name}-{position:02}.png"
                 page.screenshot(path=folder / name, full_page=True)
                 text.write(f"==== {name}: {lesson.title}\n{page.evaluate(TEXT)}\n\n")
-                turn(page, step)
+                if step or lesson is not LESSONS[-1]:
+                    turn(page, step)
         browser.close()
 
 

@@ -14,7 +14,7 @@ def test_each_command_is_understood() -> None:
         cluster 5 leases short_logs; without no_pre_vote; put x 1; put x 1 3; read x; read x 2 local
         crash 1; power_cut 1; restart 1; cut 1; cut 1 2; split 1 2 3 | 4 5; slow 1 2; slow 1 2 0.5
         heal; heal 1; heal 1 2; drop 412; slow_disk 2; slow_disk 2 1.5; fast_disk 2; time_out 3
-        transfer 2; add 4; learn 4 5; remove 2; replace 4 5 6 | 1 2 3; snapshot 1
+        transfer 2; add 4; learn 4 5; remove 2; replace 4 5 6 | 1 2 3; snapshot 1; snapshot 1 0.1
     """
     texts = [text.strip() for line in examples.strip().splitlines() for text in line.split(";")]
     assert {parse(text).verb for text in texts} == {*FORMS}

@@ -125,6 +125,14 @@ def test_a_run_ends_at_its_limit_of_events(monkeypatch: pytest.MonkeyPatch) -> N
     assert "limit" in run["ended"]
 
 
+def test_members_take_snapshots_at_the_same_time_and_without_a_leader() -> None:
+    commands = [[0, "cluster 3"], [0.05, "time_out 1"], [1, "put x 1"], [2, "crash 1"]]
+    run = advance([*commands, [2.1, "snapshot 2"], [2.1, "snapshot 3"], [2.3, "snapshot 3"]], 2.3)
+    members = state_at(run, 2.3).members
+    assert [(each["snapshot"], each["base"]) for each in members.values()] == [(0, 0), (3, 3), (3, 3)]
+    assert run["events"][-1][3] == "Nothing happens: n3 has applied no entry that needs a snapshot."
+
+
 def test_a_member_that_may_not_join_is_not_started() -> None:
     commands = [[0, "cluster 3"], [0.05, "time_out 1"], [1, "add 4"], [1.01, "add 5"]]
     assert [*state_at(advance(commands, 3), 3).members] == [1, 2, 3, 4]
@@ -134,6 +142,7 @@ def test_a_member_that_may_not_join_is_not_started() -> None:
 def test_what_makes_no_sense_now_is_said_and_changes_nothing() -> None:
     commands = [[0, "cluster 3"], [0.05, "time_out 1"]]
     nonsense = ["crash 7", "restart 2", "transfer 1", "add 2", "time_out 1", "remove 5", "replace 2 | 3"]
+    nonsense += ["snapshot 2 0.1"] * 2
     run = advance([*commands, *([1, text] for text in nonsense)], 1)
     stories = [event[3] for event in run["events"] if event[1] == "story" and event[0] == 1]
     assert stories == [
@@ -144,4 +153,5 @@ def test_what_makes_no_sense_now_is_said_and_changes_nothing() -> None:
         "Nothing happens: n1 has no election timer.",
         "Nothing happens: there is no member n5.",
         "replace 2 | 3: refused. 2 is not a learner.",
+        "Nothing happens: n2 is already taking a snapshot.",
     ]

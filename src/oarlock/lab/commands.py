@@ -65,7 +65,7 @@ FORMS = {
     "learn": ("MEMBERS", "Add learners."),
     "remove": ("MEMBERS", "Remove members from the cluster."),
     "replace": ("MEMBERS | MEMBERS", "Replace voters with learners in a single change."),
-    "snapshot": ("MEMBER", "Make a member take a snapshot."),
+    "snapshot": ("MEMBER [SECONDS]", "Make a member take a snapshot, at once or within this time."),
 }
 """The arguments and the description of each command."""
 
@@ -172,9 +172,9 @@ def _parse(verb: str, words: list[str], text: str) -> Command:
             if len(member) > 1:
                 raise _InvalidArguments("a read goes to a single member")
             return Command(verb, text, _members(member), key=_name(key), local=local)
-        case "crash" | "power_cut" | "restart" | "fast_disk" | "time_out" | "transfer" | "snapshot", [member]:
+        case "crash" | "power_cut" | "restart" | "fast_disk" | "time_out" | "transfer", [member]:
             return Command(verb, text, (_member(member),))
-        case "slow_disk", [member, *seconds] if len(seconds) <= 1:
+        case "slow_disk" | "snapshot", [member, *seconds] if len(seconds) <= 1:
             return Command(verb, text, (_member(member),), seconds=_seconds(seconds))
         case "slow", [one, other, *seconds] if len(seconds) <= 1:
             return Command(verb, text, _members([one, other]), seconds=_seconds(seconds))

@@ -79,7 +79,7 @@ class Engine(World):
             case "time_out":
                 self._time_out(member)
             case "snapshot":
-                member.use(lambda raft: raft.snapshots.request_permit(self.now))
+                self._snapshot(member, member.raft, command.seconds or 0.0)
             case _:
                 self.narrate(NOBODY, f"Nothing happens: n{first} is already running.")
 
@@ -115,6 +115,15 @@ class Engine(World):
             member.use(expire)
         else:
             self.narrate(NOBODY, f"Nothing happens: n{member.id} has no election timer.")
+
+    def _snapshot(self, member: Member, raft: Raft, seconds: float) -> None:
+        """Take a snapshot without the leader's permit, which only one of three members would get."""
+        if raft.snapshots.describing:
+            self.narrate(NOBODY, f"Nothing happens: n{member.id} is already taking a snapshot.")
+        elif not member.has_news_for_snapshot:
+            self.narrate(NOBODY, f"Nothing happens: n{member.id} has applied no entry that needs a snapshot.")
+        else:
+            member.take_snapshot(raft, seconds)
 
     def _administer(self, command: Command) -> None:
         """Send an operator's request to the leader."""

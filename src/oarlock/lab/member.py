@@ -223,7 +223,10 @@ class Member:
         if ready.fetch is not None:
             self._fetch(ready.fetch)
         if ready.take_snapshot:
-            self._take_snapshot(raft)
+            if self.has_news_for_snapshot:
+                self.take_snapshot(raft, SNAPSHOT_SECONDS)
+            else:
+                raft.snapshots.return_permit(self._world.now)
 
     def _apply(self, entry: Entry) -> None:
         if entry.kind is EntryKind.COMMAND:
@@ -274,17 +277,27 @@ class Member:
         self._write()
         self.use(lambda raft: raft.stored(number))
 
-    def _take_snapshot(self, raft: Raft) -> None:
-        if raft.log.base_index > raft.applied_index or raft.applied_index <= self.disk.covered:
-            raft.snapshots.return_permit(self._world.now)
-            return
+    @property
+    def has_news_for_snapshot(self) -> bool:
+        """Whether the member has applied an entry that its snapshot does not cover."""
+        raft = self.raft
+        return raft is not None and raft.log.base_index <= raft.applied_index > self.disk.covered
+
+    def take_snapshot(self, raft: Raft, seconds: float) -> None:
+        """Write a snapshot within `seconds`. It then replaces the entries that it covers."""
         snapshot = raft.snapshots.describe(raft.applied_index)
         stored, data = StoredSnapshot(snapshot, 1, snapshot.index), dict(self.data)
-        self._later(SNAPSHOT_SECONDS, lambda: self._taken(stored, data))
+        if seconds:
+            self._later(seconds, lambda: self._taken(stored, data))
+        else:
+            self._taken(stored, data)
 
     def _taken(self, stored: StoredSnapshot, data: dict[str, str]) -> None:
         def report(raft: Raft) -> None:
             raft.snapshots.taken(stored, self._world.now)
+            # A server keeps recent entries in memory for slow followers. Here, that would hide the snapshot.
+            raft.log.compact(stored.snapshot.index)
+            raft.configurations.compacted(stored.snapshot.index)
             raft.snapshots.return_permit(self._world.now)
 
         if stored.snapshot.index > self.disk.covered:

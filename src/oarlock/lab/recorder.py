@@ -47,6 +47,8 @@ class Recorder:
         self._members: dict[NodeId, dict[str, Any]] = {}
         self._log_changed: dict[NodeId, Index] = {}
         self._messages = 0
+        self._configured: Index = 0
+        """The index of the latest configuration that any member has known to be committed."""
 
     def add(self, kind: str, *fields: object) -> None:
         self.events.append([round(self._clock(), self._digits), kind, *fields])
@@ -71,6 +73,10 @@ class Recorder:
     def poll(self, raft: Raft, **more: object) -> None:
         """Record changes in a running member's state. `more` adds fields from outside the Raft core."""
         self._member(raft.id, {**fields(raft), **more})
+        index, configuration = raft.configurations.at(raft.commit_index)
+        if self._configured < index <= raft.commit_index:
+            self._configured = index
+            self.add("cluster", _configuration_fields(configuration))
         changed = self._log_changed.pop(raft.id, None)
         if changed is not None:
             first = max(changed, raft.log.first_index)
@@ -122,8 +128,7 @@ class Recorder:
 
 def fields(raft: Raft) -> dict[str, Any]:
     """Return a core's state as the fields of a `member` event."""
-    configuration = raft.configuration
-    due = raft.deadline if raft.role is not Role.LEADER else math.inf
+    due = raft.deadline if raft.role is not Role.LEADER and raft.may_stand() else math.inf
     newest = raft.snapshots.newest
     return {
         "role": raft.role.value,
@@ -141,11 +146,17 @@ def fields(raft: Raft) -> dict[str, Any]:
             [peer, progress.match_index, progress.next_index, progress.state.value]
             for peer, progress in raft.progress.items()
         ],
+        **_configuration_fields(raft.configuration),
+        "transfer": raft.transferring,
+        "snapshot": 0 if newest is None else newest.snapshot.index,
+    }
+
+
+def _configuration_fields(configuration: Configuration) -> dict[str, list[NodeId]]:
+    return {
         "voters": [*configuration.voters],
         "outgoing": [*configuration.outgoing],
         "learners": [*configuration.learners],
-        "transfer": raft.transferring,
-        "snapshot": 0 if newest is None else newest.snapshot.index,
     }
 
 

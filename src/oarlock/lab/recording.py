@@ -259,6 +259,8 @@ def without_first(events: list[Event], cut: int) -> list[Event]:
         before.append([time, "member", member, fields])
         log = state.logs.get(member, {})
         before.append([time, "log", member, min(log, default=fields["base"] + 1), list(log.values())])
+    if state.cluster is not None:
+        before.append([time, "cluster", state.cluster])
     before += [[time, "link", *link, condition] for link, condition in state.links.items()]
     return before + events[cut:]
 

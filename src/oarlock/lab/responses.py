@@ -38,6 +38,9 @@ class _Request(msgspec.Struct):
     since: float | None = None
     code_since: float | None = None
     lesson: str = ""
+    step: int = 0
+    time: float | None = None
+    """The step and the moment at which a saved page opens."""
 
 
 def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
@@ -61,9 +64,10 @@ def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
         if path != "/save":
             return "application/json", encode(advance(*arguments, request.since, request.code_since))
         if request.lesson:
-            return "text/html", render_page(_lesson(request.lesson)).encode()
-        run = advance(*arguments, code_since=request.until - SAVED_CODE_SECONDS)
-        return "text/html", render_page(run).encode()
+            saved = _lesson(request.lesson)
+        else:
+            saved = advance(*arguments, code_since=request.until - SAVED_CODE_SECONDS)
+        return "text/html", render_page({**saved, "opens": _fields(request, "step", "time")}).encode()
 
 
 def _contents() -> dict[str, Any]:

@@ -35,7 +35,7 @@ order.
     applied       The applied index.
     stored        The last log index that is on disk.
     base          The log starts after this index; earlier entries have been compacted.
-    due           The time at which the election timer expires (null: no timer).
+    due           The time at which the election timer expires (null: no timer, as on a leader or learner).
     votes         The responses that a candidate has received: ``[[member, granted], …]``.
     peers         On a leader, each follower's progress: ``[[member, match, next, state], …]``, where
                   `state` is ``probe``, ``replicate`` or ``snapshot``.
@@ -50,6 +50,9 @@ order.
 ``[time, "log", member, index, entries]``
     The member's log from `index` on is replaced by `entries` (possibly empty): ``[[term, kind, text], …]``.
     `kind` is ``command`` ("x=1"), ``noop`` or ``configuration`` ("voters 1 2 3, learners 4").
+``[time, "cluster", fields]``
+    A configuration is committed: the first member knows that it is. `fields` has its ``voters``, ``outgoing``
+    and ``learners``. The configuration in a `member` event can be older, or not yet committed.
 ``[time, "link", member, member, state]``
     The link between two members is ``cut``, ``slow`` or ``fine``. All begin as ``fine``.
 ``[time, "client", request, fields]``
@@ -91,6 +94,8 @@ class State:
         """The fields of each member."""
         self.logs: dict[int, dict[int, list[Any]]] = {}
         """Each member's entries, by index."""
+        self.cluster: dict[str, list[int]] | None = None
+        """The latest committed configuration."""
         self.links: dict[tuple[int, int], str] = {}
         """The links that are cut or slow, keyed by their two member IDs in ascending order."""
         self.requests: dict[int, dict[str, Any]] = {}
@@ -117,6 +122,8 @@ class State:
             case "log", member, index, entries:
                 self._keep(member, 0, index)
                 self.logs[member].update(enumerate(entries, index))
+            case "cluster", fields:
+                self.cluster = fields
             case "link", one, other, state:
                 self.links.pop((one, other), None)
                 if state != "fine":

@@ -119,6 +119,18 @@ def go(page: Page, moment: float) -> None:
     )
 
 
+def act(page: Page, member: int, label: str) -> None:
+    """Select a member by its key, and press a button of its panel."""
+    page.locator("body").dispatch_event("keydown", {"key": str(member), "bubbles": True})
+    page.locator("#chosen").get_by_role("button", name=label, exact=True).click()
+
+
+def show_logs(page: Page) -> None:
+    """On a phone, switch from the selection to the logs."""
+    if page.locator("#logs").is_hidden():
+        page.get_by_role("button", name="show logs").click()
+
+
 def members(page: Page) -> list[str]:
     """Return the accessible names of the members in the ring."""
     return page.locator("#ring .member").evaluate_all("all => all.map(one => one.getAttribute('aria-label'))")

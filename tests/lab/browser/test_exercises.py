@@ -49,6 +49,11 @@ def test_a_failure_is_played_with_its_deciding_call_the_variables_and_all_logs(o
     page.get_by_role("button", name="5. Counting a majority").click()
     expect(outcome).to_contain_text("ZeroDivisionError")
 
+    page.get_by_role("button", name="3. Granting a vote").click()
+    page.get_by_role("button", name="1. Terms").click()  # not written yet
+    expect(page.locator("#caption")).to_contain_text("A cluster with Oarlock's own rules.")
+    expect(page.locator("#violation")).to_be_hidden()
+
     page.set_viewport_size({"width": 1366, "height": 768})
     page.get_by_role("button", name="8. The commit rule").click()
     expect(outcome).to_contain_text("This result is unsafe. Entry 3 is from an earlier term")
@@ -68,6 +73,8 @@ def test_a_failure_is_played_with_its_deciding_call_the_variables_and_all_logs(o
 def test_the_local_lab_has_no_editor_and_takes_no_code(open_page, lab):
     page = open_page(f"{lab}#exercises")
     expect(page.locator("#outcome")).to_contain_text("oarlock lab check my_raft.py")
+    page.get_by_role("button", name="5. Counting a majority").click()
+    expect(page.locator("#outcome")).to_contain_text("say how many members have to agree")
     expect(page.locator("#editor")).to_be_hidden()
     assert page.request.post(f"{lab}check", data=[file_with(), "file", []]).status == 404
     page.select_option("#lesson", "cluster 3")

@@ -33,22 +33,25 @@ def test_a_saved_run_plays_to_its_end_offline(lab: str, open_page: Pages, tmp_pa
     go(page, 1)
     first_leader = leader(page)
     saved = open_page(file.as_uri(), animated=True)
-    go(saved, 14.5)
+    go(saved, 17.6)
     saved.select_option("#speed", "5")
     saved.locator("#play").click()
-    expect(saved.locator("#clock")).to_have_text("14.90 s")
+    expect(saved.locator("#clock")).to_have_text("18.00 s")
     expect(saved.locator("#play")).to_have_text("play")
     assert members(saved) == at_the_end
     go(saved, 1)
     assert leader(saved) == first_leader
 
 
-def test_a_saved_lesson_has_its_steps_and_its_code(lab: str, open_page: Pages, tmp_path: Path) -> None:
-    page = open_page(f"{lab}#lesson=transfer")
+def test_a_saved_lesson_opens_at_its_step_and_has_its_code(
+    lab: str, open_page: Pages, tmp_path: Path
+) -> None:
+    page = open_page(f"{lab}#lesson=transfer&step=2")
     with page.expect_download() as download:
         page.get_by_role("button", name="save").click()
     download.value.save_as(tmp_path / "run.html")
     page.goto((tmp_path / "run.html").as_uri())
+    page.get_by_role("button", name="‹ Back").click()
     page.get_by_role("button", name="Transfer leadership to n2").click()
     page.get_by_role("button", name="Show the code").click()
     expect(page.locator("#code h2")).to_have_text("n1 starts to transfer leadership to n2.")

@@ -50,6 +50,24 @@ def test_by_keyboard_alone(lab: str, open_page: Pages) -> None:
     expect(page.locator("#violation")).to_contain_text("election safety")
 
 
+@pytest.mark.parametrize(
+    ("address", "selector", "text"),
+    [
+        ("snapshots&step=2", ".logs td", "▤"),
+        ("snapshots&step=4", ".logs tr:nth-child(2) .snapshot", "▤"),
+        ("new-member&step=2", "#ring .member.marked", "learner"),
+        ("log-repair&step=4", "#ring .message", "2 entries"),
+        ("durability&step=3", ".variables", "Variables of n2"),
+        ("reads&step=9", "#ring .request", "x=1"),
+    ],
+)
+def test_what_a_caption_names_is_shown(
+    lab: str, open_page: Pages, address: str, selector: str, text: str
+) -> None:
+    page = open_page(f"{lab}#lesson={address}")
+    expect(page.locator(selector, has_text=text).first).to_be_in_viewport()
+
+
 def test_a_prediction_is_judged_and_the_code_is_shown(lab: str, open_page: Pages) -> None:
     page = open_page(f"{lab}#lesson=who-may-win&step=3", animated=True)
     expect(page.locator("#story")).not_to_contain_text("would not vote")

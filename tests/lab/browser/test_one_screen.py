@@ -92,7 +92,6 @@ def test_a_pointer_cuts_and_restores_a_link_and_stops_a_member(lab, visit):
         press(page, x, y + 8)  # a finger misses the thin line
         expect(link_between(page, "n3", "n4")).to_have_class("link cut" if cut else "link fine")
         expect(page.locator(".link.cut")).to_have_count(cut)
-        page.locator("#play").click()
     name = leader(page)
     for action, outcome in (("write", "log to 4"), ("stop", "stopped"), ("restart", "follower")):
         press(page, *centre(circle(page, name)))

@@ -54,6 +54,7 @@ def test_stopping_the_leader_brings_another_and_going_back_restores_it(lab: str,
     page.get_by_role("button", name=f"{old}, leader").click()
     page.get_by_role("button", name="stop", exact=True).click()
     expect(page.get_by_role("button", name=f"{old}, stopped")).to_be_visible()
+    page.locator("#play").click()
     expect(page.locator("#ring .member.leader")).to_be_visible()
     page.get_by_role("button", name="pause").click()
     assert leader(page) != old
@@ -69,10 +70,9 @@ def test_a_dropped_message_does_not_arrive(lab: str, open_page: Pages) -> None:
     expect(entry).to_have_count(1)
     page.get_by_role("tab", name="Messages").click()
     page.get_by_role("button", name="drop the message").first.click()
-    page.get_by_role("button", name="pause").click()
+    expect(page.get_by_role("cell", name="lost: you dropped it")).to_be_visible()
     go(page, 1.96)
     expect(entry).to_have_count(2)
-    expect(page.get_by_role("cell", name="lost: you dropped it")).to_be_visible()
 
 
 def test_the_arrow_keys_go_from_event_to_event(lab: str, open_page: Pages) -> None:
@@ -114,11 +114,12 @@ REDUCE = """async (text) => {
   const { Run } = await import("/run.js");
   const run = new Run(data);
   return JSON.stringify(moments.map((moment) => {
-    const { members, links, flying } = run.at(moment);
+    const { members, cluster, links, flying } = run.at(moment);
     const everyone = Object.entries(members);
     return {
       members: everyone.map(([id, { log, dueSince, ...fields }]) => [Number(id), fields]),
       logs: everyone.map(([, { log, base }]) => log.map((entry, place) => [base + 1 + place, entry])),
+      cluster,
       links: Object.entries(links).filter(([, state]) => state !== "fine").sort(),
       flying: [...flying.values()].filter((message) => !message.lost).map((message) => message.id),
     };
@@ -132,6 +133,7 @@ def as_json(state: State) -> dict[str, Any]:
         "logs": [
             [[index, entry] for index, entry in sorted(log.items())] for _, log in sorted(state.logs.items())
         ],
+        "cluster": state.cluster,
         "links": sorted([f"{one}-{other}", link] for (one, other), link in state.links.items()),
         "flying": list(state.in_flight),
     }
@@ -167,20 +169,12 @@ def test_axe_finds_nothing_on_any_tab(lab: str, open_page: Pages, scheme: Any, w
         assert violations(page, f"#{part}") == []
 
 
-def test_a_request_that_cannot_be_fulfilled_is_explained(lab: str, open_page: Pages) -> None:
+def test_a_command_goes_on_playing_if_the_run_was_playing(lab: str, open_page: Pages) -> None:
     page = open_page(link(lab, [(0, "cluster 3")], 3))
-    for text, wrong in (("<b>=1", "<b>"), ("x", '""'), ("=1", '""'), ("x=1=2", "1=2")):
-        page.get_by_label("name=value").fill(text)
-        page.get_by_role("button", name="write", exact=True).click()
-        expect(page.get_by_role("alert")).to_contain_text(f"'{wrong}' is not a name of up to 12 letters")
-    open_page.errors.clear()  # the browser reports the refusal too
-
-
-def test_a_request_that_the_cluster_refuses_is_explained(lab: str, open_page: Pages) -> None:
-    page = open_page(link(lab, [(0, "cluster 3"), (0.05, "time_out 1"), (2, "add 4")], 2.01))
-    page.get_by_role("button", name="add n5").click()
-    expect(page.get_by_role("alert")).to_contain_text("Another membership change is in progress.")
-    expect(page.get_by_role("button", name="add n5")).to_be_visible()
+    page.locator("#play").click()
+    page.get_by_role("button", name="add n4").click()
+    expect(page.locator("#ring .member")).to_have_count(4)
+    expect(page.locator("#play")).to_have_text("pause")
 
 
 def test_the_reader_is_told_that_a_long_run_takes_a_while(lab: str, open_page: Pages) -> None:

@@ -21,7 +21,6 @@ _ABOUT_MEMBERS = {
     "transfer": "The leader is asked to hand its leadership to {}.",
     "add": "The leader is asked to add {} to the voters.",
     "learn": "The leader is asked to send its log to {}, without giving them a vote.",
-    "snapshot": "{} takes a snapshot.",
 }
 
 
@@ -42,6 +41,8 @@ def meaning(command: Command) -> str:
             return f"The network splits into groups: {'; '.join(map(_names, command.groups))}."
         case "slow", _:
             return f"Messages between {who} now take {command.seconds or SLOW_LINK_SECONDS:g} s longer."
+        case "snapshot", _:
+            return f"{who} takes a snapshot, which needs {command.seconds or 0:g} s."
         case "heal", []:
             return "All links work again, at their normal speed."
         case "heal", [_]:

@@ -124,10 +124,10 @@ _JOINT_HALVES = _script(
 )
 
 _SNAPSHOT_DURING_WRITES = _script(
-    f"{_THREE} 1 put x 1; 1.5 snapshot 2; 1.52 put x 2; 1.56 put x 3; 2.5 snapshot 1; 2.52 put x 4"
+    f"{_THREE} 1 put x 1; 1.5 snapshot 2 0.1; 1.52 put x 2; 1.56 put x 3; 2.5 snapshot 1 0.1; 2.52 put x 4"
 )
 _SNAPSHOT_OF_NEW_LEADER = _script(
-    f"{_THREE} 0.9 slow 1 2 0.2; 0.9 slow 2 3 0.2; 1.2 transfer 2; 2.1 snapshot 2"
+    f"{_THREE} 0.9 slow 1 2 0.2; 0.9 slow 2 3 0.2; 1.2 transfer 2; 2.1 snapshot 2 0.1"
 )
 
 
@@ -272,7 +272,7 @@ def random_scenario(name: str, number: int) -> Scenario:
                 f"cut {one} {other}",
                 f"split {one} {other} | {rest}",
             ],
-            *[f"slow {one} {other} 0.3", f"time_out {one}", f"transfer {one}", f"snapshot {one}"],
+            *[f"slow {one} {other} 0.3", f"time_out {one}", f"transfer {one}", f"snapshot {one} 0.1"],
             *replacements,
         ]
         commands.append((pick(range(100, 100 * _RANDOM_SECONDS)) / 100, pick(texts)))

@@ -24,14 +24,14 @@ _ONE_SERVER = Scene(
         Step(
             0.8,
             "The client can *write* a value under a name, and *read* it back: x=1 gives the name x the "
-            "value 1. Each request and its reply travel along a blue line, and are listed below the "
+            "value 1. Each request and its reply will travel along a blue line, and be listed below the "
             "client.",
             action="Write x=1",
         ),
         Step(
             1.2,
             "n1 has stored x=1 on its *disk* and replied “done”. The circle shows the stored data. But "
-            "every machine stops sooner or later. A stopped server is drawn as an empty circle.",
+            "every machine stops sooner or later. A stopped server will be drawn as an empty circle.",
             action="Stop the server, and read x",
         ),
         Step(
@@ -56,7 +56,7 @@ _TWO_COPIES = Scene(
         Step(
             0.8,
             "So keep a copy on a second server, n2. The grey line is a network *link*. n1 replies to each "
-            "write immediately, and passes it on to n2 in a *message*: a small box that moves along the "
+            "write immediately, and passes it on to n2 in a *message*: a small box that will move along the "
             "link.",
             reveals="commands",
             action="Write x=1",
@@ -161,8 +161,8 @@ _ELECTION = Scene(
         Step(
             0,
             "Each member has a role. It starts as a *follower*, which only responds to others. If there is "
-            "no leader, it can become a *candidate* and ask for votes. The winner is the leader (★, thick "
-            "outline).",
+            "no leader, it can become a *candidate* and ask for votes. The winner is the leader, and will "
+            "be marked with ★ and a thick outline.",
             reveals="roles",
             aside="From here on, the circles no longer show the stored data.",
         ),
@@ -220,7 +220,7 @@ _ELECTION = Scene(
             "n1",
         ),
         Step(
-            0.755,
+            0.77,
             "A leader does not campaign, so it has no arc. It sends *heartbeats* (small dots) every 0.2 "
             "seconds to show that it is alive. Each one restarts a follower's timer, and the follower "
             "replies with an *acknowledgement* (a small ring).",
@@ -374,7 +374,7 @@ _REPLICATION = Scene(
         ),
         Step(
             1.66,
-            "The list below shows each *event* and its time in seconds, with the latest highlighted. "
+            "The list below shows each *event* and its time in seconds, and ends with the latest. "
             "Select one, or press “Show the code”, to see the real program code that decided it, and the "
             "rule behind it.",
             "n1",

@@ -15,6 +15,8 @@ class Step(msgspec.Struct, frozen=True):
     """The caption. Put *asterisks* around a technical term where the caption defines it."""
     marks: str = ""
     """What to highlight, separated by spaces: ``n1`` is a member, and ``3`` is a log index."""
+    selects: int = 0
+    """The member whose variables the caption is about, if any."""
     reveals: str = ""
     """The symbols and controls that the caption introduces, named as in `page/lesson.js`.
 

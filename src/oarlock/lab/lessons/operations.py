@@ -90,7 +90,7 @@ _TRANSFER = Scene(
         ),
         Step(2.1, "n2 has caught up, so n1 sends it *TimeoutNow* (“now!”).", "n1 n2"),
         Step(
-            2.22,
+            2.24,
             "n2 campaigns immediately, without waiting for its timer or holding a pre-vote.",
             "n2",
             code="n2 campaigns",
@@ -222,21 +222,21 @@ _SNAPSHOTS = Scene(
             3.9,
             "A log cannot grow forever. *Compaction* discards old entries (▤), whose effect is already in "
             "the state machine.",
-            "n1 n2",
+            "n1 n2 6",
             action="Restart n3",
         ),
         Step(
             4.52,
             "n3 needs entry 3, which nobody has any more. How does it catch up?",
-            "n3 3",
+            "n3 2 3",
             choices=("It skips the missing entries", "It copies a state machine", "It cannot"),
             correct=1,
         ),
         Step(
             5.05,
             "n2 takes a *snapshot*: a copy of its state machine, labelled with the index and term of the "
-            "last applied entry.",
-            "n2",
+            "last applied entry. It replaces n2's log up to that entry, 11.",
+            "n2 11",
         ),
         Step(
             5.5,
@@ -356,7 +356,7 @@ _JOINT_CONSENSUS = Scene(
         Step(
             7.6,
             "This time both majorities agree, and a second entry leaves the new voters on their own.",
-            "n4 n5 n6",
+            "n4 n5 n6 6 7",
         ),
     ),
 )

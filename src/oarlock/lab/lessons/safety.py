@@ -113,7 +113,7 @@ _REPAIR = Scene(
             correct=1,
         ),
         Step(
-            4.2,
+            4.256,
             "Each AppendEntries names the index and term of the preceding entry. n3 and n4 have the same "
             "entry 2 as the leader, so their logs match up to there.",
             "n1 2",
@@ -142,7 +142,7 @@ REPAIR = Lesson(
                 correct=1,
             ),
             Step(
-                5.26,
+                5.245,
                 "n2 and n5 say no. Logs are compared by the term of their last entry first, and by length "
                 "only if those terms are equal.",
                 "n2 n5",
@@ -286,6 +286,7 @@ _DURABILITY = Scene(
             "n2 has decided, but stays silent until the vote is *durable*: written and synced, so that it "
             "survives a power cut.",
             "n2",
+            selects=2,
             code="n2 votes",
             action="Cut n2's power",
         ),
@@ -294,6 +295,7 @@ _DURABILITY = Scene(
             "n2 has restarted in term 1, and has forgotten its vote. That is harmless, because nobody heard "
             "of it.",
             "n2",
+            selects=2,
         ),
         Step(
             0.65, "n3 campaigns in the same term, and n2 votes for it. Term 2 has exactly one leader.", "n3"

@@ -29,8 +29,9 @@ export class Client {
   /** Draw the latest request to each member. Labels stay `clearance` away from the members, which are at `places`. */
   draw(run, state, time, view, places, clearance) {
     const latest = new Map();
+    const ahead = view.playing ? TRAVEL : 0; // a paused picture does not show what the client has yet to ask
     for (const request of run.requests) {
-      const active = request.start - TRAVEL <= time && time <= request.end + TRAVEL + LINGER;
+      const active = request.start - ahead <= time && time <= request.end + TRAVEL + LINGER;
       if (active && places.has(request.member)) latest.set(request.member, request);
     }
     const requests = [...latest.values()];
@@ -41,7 +42,7 @@ export class Client {
     });
     each(this.labels, requests, newLabel, (label, request) => {
       const answered = time >= request.end;
-      const text = answered ? responseLabel(request) : requestLabel(request);
+      const text = answered ? responseLabel(request) : requestLabel(request, view.parts);
       const way = answered ? 1 - (time - request.end) / TRAVEL : 1 - (request.start - time) / TRAVEL;
       const width = 16 + 8.4 * text.length;
       const arrived = answered && way <= 0; // a response then rests beside the client, clear of further requests
@@ -56,7 +57,7 @@ export class Client {
       say(label.lastChild, text);
     });
     each(this.list, [...state.requests.values()].slice(-LISTED), () => html("li"), (item, request) => {
-      say(item, requestSentence(request, view.parts.has("roles")));
+      say(item, requestSentence(request, view.parts));
     });
   }
 

@@ -31,6 +31,7 @@ function legend() {
     [member("leader", 2), "the leader; the colour and the number are its term"],
     [member("follower", 2, 0.7), "a follower; when the arc of its election timer runs out, it starts a pre-vote"],
     [member("stopped", 2), "a stopped member: only its disk remains"],
+    [member("outside", 2), "a member that is not in the cluster, and counts for no majority"],
     [message("AppendEntries", { entries: [[3, 2, "x=1"]] }), "AppendEntries, with its command or the number of its entries"],
     [message("Propose", { commands: ["x=1"] }), "a command that a follower forwards to the leader"],
     [message("AppendEntries", {}), "a heartbeat"],
@@ -44,7 +45,7 @@ function legend() {
     [entry("volatile"), "an entry that is not yet on this member's disk"],
     [entry(""), "an entry on disk, not known to be committed"],
     [entry("committed commit"), "a committed entry; the bar is this member's commit index"],
-    [html("div", {}, "▤"), "an entry that compaction has discarded"],
+    [html("div", {}, "▤"), "an entry that compaction has discarded; “snapshot” marks the last one that the snapshot covers"],
     [html("div", {}, html("small", {}, "match")), "match_index: the last entry that this member has acknowledged to the leader"],
     [html("div", {}, html("small", {}, "next")), "next_index: the next entry that the leader will send to this member"],
   ];

@@ -89,6 +89,7 @@ export class Exercises {
     if (this.editor?.blamed && !verdict.violated) this.editor.revealIfHidden(verdict.line);
     if (verdict?.run) this.playRun(verdict);
     else if (verdict?.status === "failed") this.play(null, "No run shows this failure. This is a cluster with Oarlock's own rules.");
+    else this.play(null, "A cluster with Oarlock's own rules. Runs with your functions appear here.");
   }
 
   playRun({ name, status, run }) {
@@ -112,7 +113,8 @@ export class Exercises {
     if (verdict?.status === "passed") return this.success(verdict);
     if (!this.editor) {
       const commands = "oarlock lab exercises my_raft.py   # writes the empty functions\noarlock lab check my_raft.py       # runs them, and plays a failure here";
-      return [html("p", {}, "Write the rules of Raft in your own editor, and the production core runs them."), html("pre", {}, commands)];
+      const task = this.names.includes(name) ? [html("h2", {}, this.titles[name]), html("pre", {}, this.definition(name))] : [];
+      return [...task, html("p", {}, "Write the rules of Raft in your own editor, and the production core runs them."), html("pre", {}, commands)];
     }
     if (name && name !== FILE && name !== TOGETHER && !this.editor.lineOf(name)) {
       return [html("p", {}, `Your file has no function ${name}.`), button("add it to the file", () => this.add(name))];
@@ -121,10 +123,14 @@ export class Exercises {
     return [html("p", {}, `${task}, and press Check. Your code is kept and run only in this browser.`)];
   }
 
+  /** Return a function as the template has it: empty, with its task as the docstring. */
+  definition(name) {
+    return this.template.split("\n\n\n").find((part) => part.startsWith(`def ${name}(`)).trimEnd();
+  }
+
   /** Append an empty function from the template, for a file that was saved without it. */
   add(name) {
-    const definition = this.template.split("\n\n\n").find((part) => part.startsWith(`def ${name}(`));
-    this.editor.replace(`${this.editor.text.trimEnd()}\n\n\n${definition.trimEnd()}\n`);
+    this.editor.replace(`${this.editor.text.trimEnd()}\n\n\n${this.definition(name)}\n`);
     this.select(name, true);
   }
 

@@ -28,6 +28,11 @@ export class Lesson {
     this.predictions = new Map(); // the chosen answers, by the position of the question
   }
 
+  /** Return the position of a step that exists, for any number in a link. */
+  nearest(position) {
+    return Math.max(0, Math.min(Math.floor(position), this.steps.length - 1));
+  }
+
   /** Return the position of the last step of a run up to a time, or else of the run's first step. */
   positionAt(run, time) {
     const reached = this.steps.findLastIndex((step) => step.run === run && step.time <= time && !step.summary);

@@ -6,8 +6,10 @@ import { entryAt, lastIndex, leaderOf } from "./run.js";
 import { dataText, entryName, name } from "./words.js";
 
 // Column widths, as in the style sheet. The state machine has at least `state`, and on a wide page a sixth of the width.
-const WIDTHS = { cell: 54, names: 46, state: 92 };
-const COMPACT_WIDTHS = { cell: 46, names: 38, state: 66 };
+const WIDTHS = { cell: 54, names: 46, state: 92, font: 13, padding: 10 };
+const COMPACT_WIDTHS = { cell: 46, names: 38, state: 66, font: 11, padding: 8 };
+const WIDER_MAX = 160; // what a column can gain for a long entry
+const COLUMNS_MIN = 3; // of ordinary width
 
 export class Logs {
   constructor(parent, { chooseEntry, choose }) {
@@ -36,6 +38,7 @@ export class Logs {
     this.chooseEntry = chooseEntry;
     this.choose = choose;
     this.back = 0; // columns by which the reader has paged back
+    this.ruler = document.createElement("canvas").getContext("2d");
   }
 
   turn(direction) {
@@ -53,16 +56,26 @@ export class Logs {
     const width = this.place.clientWidth;
     const widths = view.compact ? COMPACT_WIDTHS : WIDTHS;
     const room = width - widths.names - Math.max(widths.state, width / 6) * machine.length;
-    this.columns = Math.max(3, Math.floor(room / widths.cell));
+    this.ruler.font = `${widths.font}px ${getComputedStyle(this.table).fontFamily}`;
+    const wider = (index) => {
+      const needed = members.map(([, member]) => this.ruler.measureText(labelOf(entryAt(member, index), view.parts)).width);
+      return Math.max(0, Math.min(WIDER_MAX, Math.ceil(Math.max(...needed)) + widths.padding - widths.cell));
+    };
+    // The last column is one beyond the logs, for next_index.
+    const page = (back) => fitting(last + 1 - back, Math.max(room, COLUMNS_MIN * widths.cell), (index) => widths.cell + wider(index));
     if (view.marks !== this.marks) {
       // Page back as far as is needed to show the indexes that a lesson points at.
       this.marks = view.marks;
-      this.back = Math.max(0, last + 2 - this.columns - Math.min(...view.marks.map(Number).filter(Boolean)));
+      const marked = Math.min(...view.marks.map(Number).filter(Boolean));
+      this.back = 0;
+      while (page(this.back)[0] > marked) this.back++;
     }
-    this.back = Math.min(this.back, Math.max(0, last + 1 - this.columns));
-    const end = last + 1 - this.back; // one column beyond the logs, for next_index
-    const first = Math.max(1, end - this.columns + 1);
-    const indexes = Array.from({ length: this.columns }, (_, place) => first + place);
+    this.back = Math.min(this.back, last);
+    while (this.back > 0 && page(this.back - 1)[0] === 1) this.back--;
+    const indexes = page(this.back);
+    const first = indexes[0];
+    const extra = new Map(indexes.map((index) => [index, `${wider(index)}px`]));
+    this.columns = indexes.length;
     const columns = ["name", ...indexes, ...machine];
     if (this.layout !== `${this.columns} ${machine}`) for (const part of [this.heads, this.rows]) part.replaceChildren();
     this.layout = `${this.columns} ${machine}`;
@@ -70,6 +83,7 @@ export class Logs {
     set(this.newer, "hidden", this.back === 0);
     each(this.heads, columns, () => html("th", { scope: "col" }), (cell, column) => {
       say(cell, { name: "index", state: "state machine" }[column] ?? String(column));
+      cell.style.setProperty("--wider", extra.get(column) ?? "0px");
       set(cell, "class", column === "state" ? "machine" : view.marks.includes(String(column)) ? "marked" : null);
     });
     const peers = (view.parts.has("progress") && state.members[leaderOf(state)]?.peers) || [];
@@ -78,6 +92,7 @@ export class Logs {
       set(row, "class", member.role === "stopped" ? "stopped" : null);
       each(row, columns, newCell, (cell, column) => {
         const button = cell.firstElementChild;
+        cell.style.setProperty("--wider", extra.get(column) ?? "0px");
         set(button, "tabindex", column === "name" && id === view.member ? 0 : -1);
         button.onclick = () => (typeof column === "number" ? this.chooseEntry(id, column) : this.choose(id));
         if (column === "name") say(button, `${name(id)}${member.role === "leader" ? "★" : ""}`);
@@ -86,6 +101,28 @@ export class Logs {
       });
     });
   }
+}
+
+/** Return the indexes up to `end` whose columns fit into the room, and later ones if the log's start leaves room. */
+function fitting(end, room, widthOf) {
+  const indexes = [end];
+  let left = room - widthOf(end);
+  // Two columns are shown in any case, because the last one may be empty.
+  while (indexes[0] > 1 && (widthOf(indexes[0] - 1) <= left || indexes.length < 2)) {
+    indexes.unshift(indexes[0] - 1);
+    left -= widthOf(indexes[0]);
+  }
+  while (indexes[0] === 1 && widthOf(indexes.at(-1) + 1) <= left) {
+    indexes.push(indexes.at(-1) + 1);
+    left -= widthOf(indexes.at(-1));
+  }
+  return indexes;
+}
+
+function labelOf(entry, parts) {
+  if (!entry || !parts.has("contents")) return "";
+  const [, kind, text] = entry;
+  return kind === "configuration" ? "voters" : text;
 }
 
 /** Give an element the colours of an entry from this term. */
@@ -127,15 +164,18 @@ function drawEntry(cell, button, id, member, index, peers, view) {
   ].filter(Boolean).join(" ") || null);
   say(cell.lastElementChild, match === index ? "match_index" : next === index ? "next_index" : "");
   if (entry) {
-    const [term, kind, text] = entry;
+    const [term] = entry;
     const label = parts.has("contents") ? entryName(index, entry) : `entry ${index}`;
-    say(button, !parts.has("contents") ? "" : kind === "configuration" ? "voters" : text);
+    say(button, labelOf(entry, parts));
     set(button, "aria-label", `${label} on ${name(id)}${committed ? ", committed" : ""}${durable ? "" : ", not yet on disk"}`);
     set(button, "title", label);
     paint(button, term);
   } else {
     say(button, covered ? "▤" : "");
-    set(button, "aria-label", covered ? `entry ${index} is compacted on ${name(id)}` : `${name(id)} has no entry ${index}`);
-    for (const attribute of ["class", "data-term", "title"]) set(button, attribute, null);
+    const snapshot = covered && index === member.snapshot;
+    const fate = snapshot ? "the last one in the snapshot" : "compacted";
+    set(button, "aria-label", covered ? `entry ${index} is ${fate} on ${name(id)}` : `${name(id)} has no entry ${index}`);
+    set(button, "class", snapshot ? "snapshot" : null);
+    for (const attribute of ["data-term", "title"]) set(button, attribute, null);
   }
 }

@@ -1,5 +1,6 @@
 // The page: decides which moment of which run is shown, and sends the reader's commands to the engine.
 
+import { followAddress, fromFragment, pushAddress, replaceAddress, toFragment } from "./address.js";
 import { drawSpaceTime, drawTimeLine } from "./canvas.js";
 import { Chosen } from "./chosen.js";
 import { Code } from "./code.js";
@@ -14,11 +15,12 @@ import { Logs } from "./logs.js";
 import { Menu } from "./menu.js";
 import { Ring } from "./ring.js";
 import { Run, leaderOf } from "./run.js";
-import { advance, embedded, fetchContents, fetchExercises, fetchLesson, fromFragment, save, toFragment } from "./source.js";
+import { advance, embedded, fetchContents, fetchExercises, fetchLesson, save } from "./source.js";
 import { seconds } from "./words.js";
 
 const SPEEDS = [0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5];
 const AHEAD = 10; // seconds of virtual time that free play simulates in advance
+const TIME_MAX = 3600; // as in lab/commands.py
 const STEP_SECONDS = 0.7; // with reduced motion: real seconds between two frames
 const STEP_MAX = 0.25; // with reduced motion: virtual seconds per frame
 const FRAME_MAX = 0.1; // longest frame in seconds, so that a hidden page does not jump when it reappears
@@ -47,6 +49,7 @@ class Lab {
     this.rules = [];
     this.exercises = null; // created when they are first opened
     this.exercising = false; // whether the exercises are shown
+    this.saved = false; // whether this page is a file with one run or lesson
     this.loads = 0; // counts changes of the run, so that a late response cannot replace a newer run
     this.view = { member: 1, message: null, entry: null, event: null, marks: NO_MARKS, playing: false, canChange: false };
     this.still = matchMedia("(prefers-reduced-motion: reduce)");
@@ -69,7 +72,7 @@ class Lab {
       choose: (id) => this.choose({ member: id }),
       chooseEntry: (id, index) => this.choose({ member: id, entry: { id, index } }),
     });
-    this.chosen = new Chosen($("chosen"), $("logs"), { command });
+    this.chosen = new Chosen($("chosen"), $("logs"), { command, notify: (text) => this.notify(text) });
     this.story = new Story($("story"), (position) => {
       this.go(this.run.events[position][0]);
       this.showCode(position);
@@ -91,10 +94,14 @@ class Lab {
     const buttons = {
       back: () => this.turn(-1),
       next: () => this.turn(1),
-      return: () => this.goToStep(this.position),
+      return: () => {
+        this.leaveFor(this.stepAddress());
+        this.goToStep(this.position);
+      },
       "show-code": () => this.showCode(this.step.code),
       everything: () => {
         this.everything = !this.everything;
+        this.remember();
         this.draw();
       },
       pane: () => {
@@ -105,10 +112,10 @@ class Lab {
       end: () => this.go(this.run.end),
       "event-back": () => this.go(this.run.previous(this.time)),
       "event-next": () => this.go(this.run.next(this.time)),
-      play: () => (this.view.playing ? this.pause() : this.play()),
+      play: () => (this.view.playing ? this.go(this.time) : this.play()),
       help: () => openHelp($("dialog")),
-      share: () => openLink($("dialog"), location.href.split("#")[0] + toFragment(this.address(), this.time), this.exercising),
-      save: () => this.request(() => save({ ...this.address(), until: this.run.end })),
+      share: () => openLink($("dialog"), location.href.split("#")[0] + toFragment(this.address()), this.exercising),
+      save: () => this.request(() => save({ ...this.address(), lesson: this.step ? this.lesson.name : "" })),
       add: () => this.command(`add ${this.newcomer}`),
       heal: () => this.command("heal"),
       rules: () => this.openRules(),
@@ -116,9 +123,10 @@ class Lab {
     for (const [id, act] of Object.entries(buttons)) $(id).addEventListener("click", () => this.run && act());
     $("moment").addEventListener("input", (event) => this.run && this.go(Number(event.target.value)));
     $("lesson").addEventListener("change", ({ target: { value } }) => {
-      if (value === "exercises") this.open({ exercises: true });
-      else this.open(value.startsWith("cluster") ? freePlay(value) : { lesson: value });
+      if (value === "exercises") this.visit({ exercises: true });
+      else this.visit(value.startsWith("cluster") ? freePlay(value) : { lesson: value });
     });
+    for (const id of ["stage", "messages"]) $(id).addEventListener("click", ignoreDoubleClick, { capture: true });
     for (const speed of SPEEDS) $("speed").append(html("option", { value: speed }, `${speed * 100}% speed`));
     $("speed").value = this.speed;
     $("speed").addEventListener("change", (event) => (this.speed = Number(event.target.value)));
@@ -181,17 +189,23 @@ class Lab {
 
   // ---- Lessons
 
-  async openLesson({ lesson, step = 0, time }) {
+  /** Open a step of a lesson, or with `commands` the run that has branched off from that step. */
+  async openLesson({ lesson, step = 0, everything, ...address }) {
     if (!this.lessons.some(({ name }) => name === lesson)) {
       if (!this.run) await this.openLesson({ lesson: this.lessons[0].name });
       this.notify(`There is no lesson “${lesson}”. Choose one from the list.`);
       return;
     }
-    const data = await this.load(() => fetchLesson(lesson), "Loading the lesson…");
+    const fetchBoth = () => Promise.all([fetchLesson(lesson), address.commands && simulate(address)]);
+    const data = await this.load(fetchBoth, address.commands ? undefined : "Loading the lesson…");
     if (!data) return;
+    const [recorded, branch] = data;
     this.showExercises(false);
-    this.lesson = new Lesson(data);
-    this.goToStep(Math.min(Math.floor(step), this.lesson.steps.length - 1), time);
+    this.lesson = new Lesson(recorded);
+    this.everything ||= Boolean(everything);
+    this.position = this.lesson.nearest(step);
+    if (branch) this.showRun(branch, address.time);
+    else this.goToStep(this.position, address.time);
   }
 
   goToStep(position, time) {
@@ -199,11 +213,12 @@ class Lab {
     this.loads++;
     this.replace(step.run);
     this.position = position;
+    if (step.selects) this.view.member = step.selects;
     this.pane = step.reveals.includes("actions") ? "chosen" : "logs";
     this.time = Math.min(time ?? step.time, step.run.end);
     this.notify("");
-    this.remember(time);
     this.pause();
+    this.remember();
   }
 
   /** Go to the previous or next step. The way forward is animated, unless that is already happening. */
@@ -212,7 +227,7 @@ class Lab {
     const target = this.lesson.steps[this.position + direction];
     if (this.view.event !== null) scrollTo(0, 0); // back from the code to the picture
     if (!target) {
-      if (direction > 0 && this.view.canChange) this.open(this.following() ?? freePlay("cluster 5"));
+      if (direction > 0 && this.view.canChange) this.visit(this.following() ?? freePlay("cluster 5"));
     } else if (direction > 0 && !this.moving && !this.still.matches && target.run === this.run && target.time > this.time) {
       this.time = Math.max(this.time, this.step.time);
       this.moving = true;
@@ -240,8 +255,6 @@ class Lab {
     });
     this.lesson = null;
     this.showExercises(true);
-    history.replaceState(null, "", toFragment({ exercises: true }));
-    this.playRecorded(lesson.scenes[0].run, "A cluster with Oarlock's own rules. Runs with your functions appear here.");
     this.exercises.show();
   }
 
@@ -270,6 +283,7 @@ class Lab {
       this.position = Math.max(this.position, this.lesson.positionAt(this.run, this.time));
     }
     this.pause();
+    this.remember();
   }
 
   play() {
@@ -320,38 +334,63 @@ class Lab {
     else if (this.time >= this.run.end) {
       this.notify(this.run.ended);
       this.pause();
+      this.remember();
     }
     this.draw(true);
   }
 
-  // ---- The engine
+  // ---- The address
 
-  /** Return what identifies the current run or step, in links and for the engine. */
+  /** Return what identifies this moment of this run, and the step of the lesson if one is open. */
   address() {
     if (this.exercising) return { exercises: true };
+    const { step, time } = this;
+    if (step) return { ...this.stepAddress(), time: time === step.time ? undefined : time };
     const { seed, commands } = this.run.data;
-    return this.step ? { lesson: this.lesson.name, step: this.position } : { seed, commands };
+    return { ...this.stepAddress(), seed, commands, until: this.run.end, time };
   }
 
-  /** Put the address into the URL, so that a reload returns here. */
-  remember(time) {
-    if (this.view.canChange) history.replaceState(null, "", toFragment(this.address(), time));
+  stepAddress() {
+    return this.lesson ? { lesson: this.lesson.name, step: this.position, everything: this.everything } : {};
   }
 
-  /** Open a lesson, the exercises, or the run of a list of commands. */
+  /** Put the address into the URL, so that a reload returns here. A saved page already has its run. */
+  remember() {
+    const address = this.address();
+    replaceAddress(this.saved ? { step: address.step, time: address.time } : address);
+  }
+
+  /** Keep the present moment in the browser's history, and add an entry for what is shown next. */
+  leaveFor(address) {
+    if (this.run) this.remember();
+    pushAddress(address);
+  }
+
+  /** Like `open`, but the browser's Back returns to the present moment. */
+  visit(address) {
+    this.leaveFor(address);
+    return this.open(address);
+  }
+
+  /** Open the exercises, a lesson, or the run of a list of commands. An empty address leads to the first lesson. */
   async open(address) {
     if (address.exercises) return this.openExercises();
-    if (address.lesson !== undefined) return this.openLesson(address);
-    const { time = 0, until = 0, ...request } = address;
-    const data = await this.load(() => advance({ ...request, until: Math.max(until, time + AHEAD) }));
+    if (address.lesson !== undefined || !address.commands) return this.openLesson({ ...address, lesson: address.lesson ?? this.lessons[0].name });
+    const data = await this.load(() => simulate(address));
     if (!data) return false;
     this.showExercises(false);
     this.lesson = null;
-    this.replace(new Run(data));
-    this.remember(time);
-    this.go(time);
-    if (!time && !this.still.matches) this.play();
+    this.showRun(data, address.time);
     return true;
+  }
+
+  // ---- The engine
+
+  /** Pause a new run at a moment. Without one, play it from the start. */
+  showRun(data, time) {
+    this.replace(new Run(data));
+    this.go(time ?? 0);
+    if (time === undefined && !this.still.matches) this.play();
   }
 
   replace(run) {
@@ -361,37 +400,36 @@ class Lab {
     this.code.clear();
   }
 
-  /** Continue at a time with other commands. The current lesson stays open, so that the reader can return to it. */
-  async branch(commands, time) {
-    const data = await this.load(() => advance({ seed: this.run.data.seed, commands, until: time + AHEAD }));
-    if (!data) return false;
-    this.replace(new Run(data));
-    this.remember(time);
-    this.go(time);
-    return true;
-  }
-
-  /** Execute commands now, and discard what the run had after this moment. */
+  /**
+   * Execute commands now, and discard what the run had after this moment. A paused run stays paused, and a lesson stays
+   * open, so that the reader can return to it. Return false if the commands were not executed.
+   */
   async command(...texts) {
-    const time = Number(this.time.toFixed(3));
-    // A quick second click must not undo the first, which the engine may not have answered yet.
-    const { commands } = this.sent?.run === this.run ? this.sent : this.run.data;
-    const earlier = commands.filter(([when]) => when <= time);
-    const sent = { run: this.run, commands: [...earlier, ...texts.map((text) => [time, text])] };
+    const { run } = this;
+    // The engine may not have answered an earlier click yet. This one must neither undo nor repeat it.
+    const pending = this.sent?.run === run ? this.sent : null;
+    if (pending?.texts.join() === texts.join()) return true;
+    const time = run.timeOfCommand(this.time);
+    const earlier = (pending ?? run.data).commands.filter(([when]) => when <= time);
+    const sent = { run, texts, commands: [...earlier, ...texts.map((text) => [time, text])] };
     this.sent = sent;
-    const branched = await this.branch(sent.commands, time);
-    if (this.sent === sent) this.sent = null;
-    if (!branched) return;
-    // A story event without a member explains why a command had no effect.
-    this.notify(this.run.stories.findLast(([when, kind, member]) => when === time && kind === "story" && !member)?.[3]);
-    this.play();
+    const data = await this.load(() => simulate({ seed: run.data.seed, commands: sent.commands, time }));
+    if (this.sent !== sent) return true; // a later request has these commands too
+    this.sent = null;
+    if (!data) return false;
+    const { playing } = this.view;
+    this.showRun(data, time);
+    this.notify(this.run.refusalsAt(time).slice(run.refusalsAt(time).length).at(-1));
+    if (playing) this.play();
+    return true;
   }
 
   /** Simulate more of this run before playback reaches its end. */
   async extend() {
     if (this.busy) return;
-    const run = this.run;
-    const data = await this.attempt(() => advance({ ...this.address(), since: run.end, until: run.end + AHEAD }));
+    const { run } = this;
+    const { seed, commands } = run.data;
+    const data = await this.attempt(() => advance({ seed, commands, since: run.end, until: run.end + AHEAD }));
     if (data && this.run === run) run.append(data);
   }
 
@@ -421,11 +459,11 @@ class Lab {
     const kept = commands.filter(([, text]) => !text.startsWith("without "));
     const without = (names) => names.map((name) => [0, `without ${name}`]);
     const demonstrate = async ({ name, example }) => {
-      if (!(await this.open({ ...example, commands: [...example.commands, ...without([name])] }))) return;
+      if (!(await this.visit({ ...example, commands: [...example.commands, ...without([name])] }))) return;
       this.go((this.run.events.find(([, kind]) => kind === "broken")?.[0] ?? 1) - 1);
       this.play();
     };
-    const apply = (names) => this.open({ seed, commands: [...kept, ...without(names)] });
+    const apply = (names) => this.visit({ ...this.stepAddress(), seed, commands: [...kept, ...without(names)] });
     openRules($("dialog"), this.rules, settings.without, apply, demonstrate);
   }
 
@@ -508,7 +546,7 @@ class Lab {
       const onward = !view.canChange ? "" : this.following() ? "Next lesson ›" : "Free play ›";
       this.card.drawStep(lesson, this.position, { moving: this.moving, onward });
     } else if (lesson) {
-      this.card.drawText("You have changed the run. See what happens.", true);
+      this.card.drawText(`You have changed the run. ${view.playing ? "See" : "Press “play” to see"} what happens.`, true);
     } else {
       this.card.drawText(run.data.title ?? (view.canChange ? "Free play: select a member, or cut a link." : "A saved run."), false);
     }
@@ -553,20 +591,33 @@ function freePlay(cluster) {
   return { seed: Math.floor(Math.random() * 1e6), commands: [[0, cluster]] };
 }
 
+/** Simulate a run for some time beyond the moment that is shown, and beyond its last command. */
+function simulate({ seed, commands, until = 0, time = 0 }) {
+  const latest = Math.max(time, ...commands.map(([when]) => when || 0));
+  return advance({ seed, commands, until: Math.min(TIME_MAX, Math.max(until, latest + AHEAD)) });
+}
+
+/**
+ * The first click of a double-click changes what is under the pointer: "stop" becomes "restart", or a menu uncovers a
+ * link. So the second one is ignored, except on the buttons that are meant to be pressed again and again.
+ */
+function ignoreDoubleClick(event) {
+  if (event.detail > 1 && !event.target.closest("form, .pages, #pane")) event.stopPropagation();
+}
+
 function showProgress(fraction) {
   set($("loading"), "hidden", fraction === null);
-  $("loading").firstElementChild.value = fraction ?? 0;
+  $("loading").querySelector("progress").value = fraction ?? 0;
 }
 
 function startSaved(lab, saved) {
   for (const id of ["share", "save"]) $(id).hidden = true;
-  if (saved.scenes) {
-    lab.lesson = new Lesson(saved);
-    lab.goToStep(0);
-  } else {
-    lab.replace(new Run(saved));
-    lab.go(0);
-  }
+  lab.saved = true;
+  if (saved.scenes) lab.lesson = new Lesson(saved);
+  else lab.replace(new Run(saved));
+  const open = ({ step = 0, time }) => (lab.lesson ? lab.goToStep(lab.lesson.nearest(step), time) : lab.go(time ?? 0));
+  followAddress(open);
+  open(location.hash ? fromFragment(location.hash) : (saved.opens ?? {}));
 }
 
 async function start(lab) {
@@ -582,10 +633,9 @@ async function start(lab) {
     group("Exercises", [["exercises", "Write Raft yourself"]]),
   );
   $("lesson").hidden = false;
-  const address = (url) => fromFragment(new URL(url).hash) ?? { lesson: lab.lessons[0].name };
-  addEventListener("hashchange", ({ newURL }) => lab.open(address(newURL)));
-  const first = address(location.href);
-  if (first.lesson === undefined) preload(showProgress);
+  followAddress((address) => lab.open(address));
+  const first = fromFragment(location.hash);
+  if (first.commands || first.exercises) preload(showProgress);
   await lab.open(first);
   // Python must not compete with a lesson's first picture for bandwidth.
   requestAnimationFrame(() => setTimeout(() => preload(showProgress)));

@@ -2,6 +2,7 @@
 
 import { actionsOf } from "./chosen.js";
 import { each, html, moveByArrows, say, set } from "./dom.js";
+import { belongs } from "./run.js";
 import { name } from "./words.js";
 
 const COLUMNS = [1, 2, 4]; // the shapes that the menu can take
@@ -57,7 +58,7 @@ export class Menu {
     const { stop, isolate, expire } = actionsOf(this.id, state);
     const commands = [stop, isolate, expire].map(([label, command]) => [label, command && (() => this.command(command))]);
     const newItem = () => html("li", {}, html("button", { type: "button" }));
-    each(this.list, [...commands, ["write", this.write]], newItem, ({ firstChild: button }, [label, act]) => {
+    each(this.list, [...commands, ["write", belongs(state, this.id) && this.write]], newItem, ({ firstChild: button }, [label, act]) => {
       say(button, label);
       set(button, "aria-label", `${name(this.id)}: ${label}`);
       set(button, "disabled", !act);

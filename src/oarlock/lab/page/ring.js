@@ -4,7 +4,7 @@ import { Client } from "./client.js";
 import { colourOf, inkOn } from "./colours.js";
 import { pressed, say, set, svg } from "./dom.js";
 import { Links } from "./links.js";
-import { leaderOf } from "./run.js";
+import { belongs } from "./run.js";
 import { dataText, memberName, messageName, name, roleOf } from "./words.js";
 
 // The flat shape is for a panel that is much wider than it is high.
@@ -44,9 +44,7 @@ export class Ring {
     const stale = run !== this.run || view.parts !== this.parts; // message numbers repeat between runs
     Object.assign(this, { run, parts: view.parts });
     this.client.draw(run, state, time, view, this.places, this.radius + 58);
-    const leader = state.members[leaderOf(state)];
-    const group = leader && [...leader.voters, ...leader.outgoing, ...leader.learners];
-    for (const id of ids) this.drawMember(id, state.members[id], !group || group.includes(id), time, view);
+    for (const id of ids) this.drawMember(id, state, time, view);
     this.links.draw(state, view);
     for (const [id, dot] of this.dots) {
       if (stale || !state.flying.has(id)) {
@@ -131,26 +129,28 @@ export class Ring {
     return node;
   }
 
-  drawMember(id, member, belongs, time, view) {
+  drawMember(id, state, time, view) {
+    const member = state.members[id];
+    const outside = !belongs(state, id);
     const node = this.nodes.get(id);
     const wait = member.due - member.dueSince;
     const { parts } = view;
     wind(node.timer, wait > 0 && parts.has("timers") ? Math.max(0, Math.min(1, (member.due - time) / wait)) : 0);
-    const shown = [member, belongs, view.member, view.marks, parts];
+    const shown = [member, outside, roleOf(id, state), view.member, view.marks, parts];
     if (node.shown?.every((each, place) => each === shown[place])) return;
     node.shown = shown;
     const plain = !parts.has("roles"); // the opening lesson shows only servers and their data
-    let role = plain && member.role !== "stopped" ? "" : roleOf(id, member);
+    let role = plain && member.role !== "stopped" ? "" : roleOf(id, state);
     if (role === "pre-candidate" && !parts.has("pre-votes")) role = "follower";
-    colour(node, role, parts.has("terms") ? member.term : 1);
+    colour(node, role !== "stopped" && !outside, parts.has("terms") ? member.term : 1);
     say(node.term, plain ? dataText(member) : parts.has("terms") ? `term ${member.term}` : "");
     set(node.title, "y", node.term.textContent ? -3 : 7);
     set(node.track, "display", parts.has("timers") ? null : "none");
-    set(node.whole, "class", `member ${role}${view.marks.includes(name(id)) ? " marked" : ""}`);
-    const label = parts.has("commit") ? memberName(id, member) : [name(id), role, node.term.textContent].filter(Boolean).join(", ");
-    set(node.whole, "aria-label", `${label}${belongs ? "" : ", not in the cluster"}`);
+    set(node.whole, "class", `member ${role}${outside ? " outside" : ""}${view.marks.includes(name(id)) ? " marked" : ""}`);
+    const label = parts.has("commit") ? memberName(id, state) : [name(id), role, node.term.textContent].filter(Boolean).join(", ");
+    set(node.whole, "aria-label", `${label}${outside ? ", not in the cluster" : ""}`);
     set(node.whole, "aria-pressed", String(view.member === id && parts.has("actions")));
-    const where = belongs ? role : "not in the cluster";
+    const where = outside ? "not in the cluster" : role;
     say(node.role, `${role === "leader" ? "★ " : ""}${where}${member.slow_disk ? ", slow disk" : ""}`);
   }
 
@@ -207,16 +207,16 @@ function wind(timer, left) {
   set(timer, "visibility", left ? null : "hidden");
 }
 
-function colour(node, role, term) {
-  const up = role !== "stopped";
-  set(node.body, "fill", up ? colourOf(term) : null);
-  for (const text of [node.title, node.term]) set(text, "fill", up ? inkOn(term) : null);
+/** Only the members that can count for a majority, or learn from one, have the colour of their term. */
+function colour(node, takesPart, term) {
+  set(node.body, "fill", takesPart ? colourOf(term) : null);
+  for (const text of [node.title, node.term]) set(text, "fill", takesPart ? inkOn(term) : null);
 }
 
 /** Return a picture of a member for the legend. */
 export function memberPicture(role, term, left = 0) {
   const parts = memberParts(38, true);
-  colour(parts, role, term);
+  colour(parts, role !== "stopped" && role !== "outside", term);
   say(parts.term, `term ${term}`);
   wind(parts.timer, left);
   return svg("g", { class: `member ${role}` }, ...Object.values(parts));

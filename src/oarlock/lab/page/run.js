@@ -11,7 +11,7 @@ const NEW_MEMBER = {
 
 export class Run {
   constructor(data) {
-    this.states = [{ count: 0, members: {}, links: {}, flying: new Map(), requests: new Map(), violation: null }];
+    this.states = [{ count: 0, members: {}, cluster: null, links: {}, flying: new Map(), requests: new Map(), violation: null }];
     this.current = copy(this.states[0]);
     this.data = data;
     this.events = [];
@@ -72,6 +72,19 @@ export class Run {
     return { ...state, flying: new Map([...state.flying].filter(([, message]) => message.arrival > time)) };
   }
 
+  /** Return the time for a command that follows everything that is shown at a moment. */
+  timeOfCommand(moment) {
+    const time = Number(moment.toFixed(3));
+    // The engine executes commands first within their millisecond, which would undo the event that the reader sees.
+    const undoes = this.events[this.countAt(moment) - 1]?.[0] === time && !this.data.commands.some(([when]) => when === time);
+    return undoes ? Number((time + 0.001).toFixed(3)) : time;
+  }
+
+  /** Return why commands at this time had no effect. A story event without a member says so. */
+  refusalsAt(time) {
+    return this.stories.filter(([when, kind, member]) => when === time && kind === "story" && !member).map((event) => event[3]);
+  }
+
   /** Return the number of events up to and including a time. */
   countAt(time) {
     return firstAfter(this.events, time);
@@ -123,6 +136,9 @@ const CHANGES = {
     const message = state.flying.get(id);
     if (message) state.flying.set(id, { ...message, lost: { time, why } });
   },
+  cluster(state, [, , configuration]) {
+    state.cluster = configuration;
+  },
   link(state, [, , one, other, condition]) {
     state.links[`${one}-${other}`] = condition;
   },
@@ -167,6 +183,24 @@ export function entryAt(member, index) {
 /** Return the state of the link between two members: "fine", "slow" or "cut". */
 export function linkOf(state, one, other) {
   return state.links[one < other ? `${one}-${other}` : `${other}-${one}`] ?? "fine";
+}
+
+/** Return whether a configuration, or a member's own, has a member as a voter or a learner. */
+export function lists({ voters, outgoing, learners }, id) {
+  return [...voters, ...outgoing, ...learners].includes(id);
+}
+
+/** Return the configurations that count: that of a current leader, which may be uncommitted, and the committed one. */
+export function configurationsOf(state) {
+  const members = Object.values(state.members);
+  const latest = Math.max(...members.map(({ term }) => term));
+  const leaders = members.filter(({ role, term }) => role === "leader" && term === latest);
+  return state.cluster ? [...leaders, state.cluster] : leaders;
+}
+
+/** Return whether a member is in the cluster. The member itself may not know: it can miss its own removal. */
+export function belongs(state, id) {
+  return !state.cluster || configurationsOf(state).some((configuration) => lists(configuration, id));
 }
 
 /** Return the ID of the member that leads the latest term, or undefined. */

@@ -1,7 +1,7 @@
 // The table of a member's variables, with their names from figure 2 of the Raft paper.
 
 import { each, html, say } from "./dom.js";
-import { name } from "./words.js";
+import { name, standingOf } from "./words.js";
 
 const TERMS_SHOWN = 8; // of the log's last entries
 
@@ -12,8 +12,9 @@ export class Variables {
     this.table = html("table", { class: "variables", "data-part": "tools" }, this.caption, this.rows);
   }
 
-  draw(id, member) {
-    say(this.caption, `Variables of ${name(id)} (${member.role})`);
+  draw(id, state) {
+    const member = state.members[id];
+    say(this.caption, `Variables of ${name(id)} (${standingOf(id, state)})`);
     const newRow = () => html("tr", {}, html("th", { scope: "row" }), html("td"));
     each(this.rows, variablesOf(member), newRow, (row, [label, value]) => {
       say(row.firstElementChild, label);

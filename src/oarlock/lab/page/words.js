@@ -1,6 +1,6 @@
 // Text descriptions of members, messages and entries.
 
-import { entryAt, lastIndex } from "./run.js";
+import { belongs, configurationsOf, entryAt, lastIndex, lists } from "./run.js";
 
 export const name = (id) => `n${id}`;
 
@@ -13,13 +13,22 @@ export function seconds(time) {
 }
 
 /** Return the accessible name of a member's button. */
-export function memberName(id, member) {
-  return `${name(id)}, ${roleOf(id, member)} in term ${member.term}, log to ${lastIndex(member)}, committed ${member.commit}`;
+export function memberName(id, state) {
+  const member = state.members[id];
+  return `${name(id)}, ${roleOf(id, state)} in term ${member.term}, log to ${lastIndex(member)}, committed ${member.commit}`;
 }
 
 /** Return a member's role. A learner is a follower that does not vote. */
-export function roleOf(id, member) {
-  return member.role === "follower" && member.learners.includes(Number(id)) ? "learner" : member.role;
+export function roleOf(id, state) {
+  const member = state.members[id];
+  // A new member's log does not yet say what it has joined as.
+  const configuration = [member, ...configurationsOf(state)].find((each) => lists(each, id));
+  return member.role === "follower" && configuration?.learners.includes(id) ? "learner" : member.role;
+}
+
+/** Return what the page labels a member with: its role, unless it has no part in the cluster. */
+export function standingOf(id, state) {
+  return belongs(state, id) ? roleOf(id, state) : "not in the cluster";
 }
 
 /** Describe a member's state and what it is waiting for. */
@@ -27,11 +36,14 @@ export function memberSentences(id, state, time) {
   const member = state.members[id];
   const me = name(id);
   const last = lastIndex(member);
+  const parts = belongs(state, id) ? [] : [`${me} is not in the cluster, and counts for no majority.`];
+  const snapshot = member.snapshot ? [`Its snapshot covers the entries up to ${member.snapshot}.`] : [];
   if (member.role === "stopped") {
-    return `${me} is stopped. Its disk holds term ${member.term} and the log up to index ${last}.`;
+    return [...parts, `${me} is stopped. Its disk holds term ${member.term} and the log up to index ${last}.`, ...snapshot].join(" ");
   }
-  const parts = [position(me, id, member)];
-  parts.push(last ? `Its log ends at index ${last}, and is committed up to ${member.commit}.` : "Its log is empty.");
+  if (belongs(state, id)) parts.push(position(me, roleOf(id, state), member));
+  else if (lists(member, id)) parts.push("Its own log still lists it.");
+  parts.push(last ? `Its log ends at index ${last}, and is committed up to ${member.commit}.` : "Its log is empty.", ...snapshot);
   if (dataText(member)) parts.push(`Its state machine has ${dataText(member)}.`);
   if (member.stored < last) parts.push(`Only the entries up to ${member.stored} are on its disk.`);
   const behind = member.peers.filter(([, match]) => match < last).map(([peer]) => name(peer));
@@ -47,7 +59,7 @@ const WAITS = {
   candidate: "It tries again in",
 };
 
-function position(me, id, { role, term, leader, vote, votes, learners }) {
+function position(me, role, { term, leader, vote, votes }) {
   const granted = votes.filter(([, yes]) => yes).map(([voter]) => name(voter));
   switch (role) {
     case "leader":
@@ -56,8 +68,9 @@ function position(me, id, { role, term, leader, vote, votes, learners }) {
       return `${me} is a candidate in term ${term}. Votes: ${list(granted) || "none yet"}.`;
     case "pre-candidate":
       return `${me} holds a pre-vote for term ${term + 1}. In favour: ${list(granted) || "none yet"}.`;
+    case "learner":
+      return `${me} is a learner in term ${term}: it receives the log but does not vote.`;
     default:
-      if (learners.includes(Number(id))) return `${me} is a learner in term ${term}: it receives the log but does not vote.`;
       if (leader) return `${me} follows ${name(leader)} in term ${term}.`;
       return `${me} has no known leader in term ${term}${vote ? `, and voted for ${name(vote)}` : ""}.`;
   }
@@ -69,6 +82,7 @@ const SHORT = {
   PreVote: () => "requests a pre-vote",
   InstallSnapshot: () => "offers a snapshot",
   InstallSnapshotReply: () => "receives the snapshot",
+  Snapshot: () => "sends its snapshot",
   TimeoutNow: () => "transfers leadership: campaign now",
   Ping: () => "pings",
   ReadIndex: () => "requests a read index",
@@ -101,16 +115,17 @@ export function messageFields(fields) {
 }
 
 /** Describe a client request and its outcome. */
-export function requestSentence(request, withReason) {
+export function requestSentence(request, parts) {
   const { member, text, outcome } = request;
   if (member === undefined) return `${text} → ${outcome ?? "waiting"}`;
-  const result = outcome === null ? "waiting" : withReason && outcome.includes(":") ? outcome : responseLabel(request);
-  return `Client to ${member ? name(member) : "the cluster"}: ${requestLabel(request)} → ${result}`;
+  const result = outcome === null ? "waiting" : parts.has("roles") && outcome.includes(":") ? outcome : responseLabel(request);
+  return `Client to ${member ? name(member) : "the cluster"}: ${requestLabel(request, parts)} → ${result}`;
 }
 
-export function requestLabel({ text }) {
-  const [verb, key, value] = text.split(" ");
-  return verb === "put" ? `write ${key}=${value}` : `read ${key}`;
+export function requestLabel({ text }, parts) {
+  const [verb, key, ...rest] = text.split(" ");
+  if (verb === "put") return `write ${key}=${rest[0]}`;
+  return `${rest.includes("local") && parts.has("reads") ? "local " : ""}read ${key}`;
 }
 
 export function responseLabel({ outcome }) {
@@ -130,10 +145,11 @@ export function entryName(index, [term, kind, text]) {
 export function entrySentences(index, id, state) {
   const entry = entryAt(state.members[id], index);
   if (!entry) return `${name(id)} has no entry ${index}.`;
-  const holders = Object.keys(state.members).filter((other) => {
-    const theirs = entryAt(state.members[other], index);
-    return theirs && theirs[0] === entry[0];
-  });
+  // A snapshot covers only committed entries, so it has this one if any member has committed it.
+  const everyone = Object.entries(state.members);
+  const stores = (member) => entryAt(member, index)?.[0] === entry[0];
+  const isCommitted = everyone.some(([, member]) => stores(member) && member.commit >= index);
+  const holders = everyone.filter(([, member]) => stores(member) || (isCommitted && member.base >= index)).map(([other]) => other);
   const durable = holders.filter((other) => state.members[other].stored >= index);
   const committed = holders.filter((other) => state.members[other].commit >= index);
   const label = entryName(index, entry);
