@@ -27,6 +27,7 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.library.named.state.summaries import Traffic
 from oarlock.library.recipes import lock
 from oarlock.library.requests import Requests
+from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.ready.stuck_queues import explain
 from tests.polling import PATIENCE, insist, until
 
@@ -293,12 +294,25 @@ def test_delete_says_how_much_and_asks(cluster, cli):
     assert cluster.structures() == []
 
 
-def test_no_more_dead_letters_are_deleted_than_were_agreed(cluster, cli, monkeypatch):
+def test_no_other_dead_letters_are_deleted_than_were_agreed(cluster, cli, monkeypatch):
     mail = cluster.queue("mail", int)
     fail(mail, 1)
-    monkeypatch.setattr(changes, "confirm", lambda *_: fail(mail, 2))
-    assert "there are 2 dead letters by now" in cli("delete mail --dead", 1)
-    assert mail.size() == 2
+    monkeypatch.setattr(changes, "confirm", lambda *_: (mail.clear_dead(), fail(mail, 2)))
+    assert "1 more job died since" in cli("delete mail --dead", 1)
+    assert mail.dead_letters() == [2]
+
+
+def test_unlock_spares_an_owner_that_has_taken_the_lock_again(cluster, cli, monkeypatch):
+    table = cluster._client._built_in_locks()
+
+    async def take_again():
+        await table.submit(LockTable.release, "report", "ann")
+        await table.submit(LockTable.acquire, "report", "ann", 600.0, False, 1)
+
+    asyncio.run(take_again())
+    monkeypatch.setattr(changes, "confirm", lambda *_: asyncio.run(take_again()))
+    assert cli("unlock report -w json") == {"released": []}
+    assert [*asyncio.run(table.query(LockTable.holders, "report"))] == ["ann"]
 
 
 def test_nothing_is_deleted_that_has_changed_since_the_question(cluster, cli, monkeypatch):

@@ -64,15 +64,16 @@ def _delete(name: str, keys: tuple[str, ...], dead: bool, whole: bool, **options
 def _delete_dead(inspector: Inspector, queue: Summary, options: dict[str, Any]) -> int:
     if not queue.dead:
         return 0
-    confirm(options, f"This deletes {counted(queue.dead, 'dead letter')} of {queue.name!r}.")
-    if not options["yes"]:
-        _check_agreed(queue.dead, inspector.queue(queue.name).dead, "dead letter")
+
+    def dead_ids() -> set[int]:
+        """With --yes, no time passes between the question and the deletion, so nothing has to be listed."""
+        return set() if options["yes"] else {job["id"] for job in inspector.jobs(queue.name, "dead")}
+
+    agreed = dead_ids()
+    confirm(options, f"This deletes {counted(len(agreed) or queue.dead, 'dead letter')} of {queue.name!r}.")
+    if new := dead_ids() - agreed:
+        raise Failure(f"nothing was deleted, because {counted(len(new), 'more job')} died since: try again")
     return inspector.run(inspector.cluster.queue(queue.name).clear_dead())
-
-
-def _check_agreed(agreed: int, now: int, noun: str) -> None:
-    if now > agreed:
-        raise Failure(f"nothing was deleted, because there are {counted(now, noun)} by now: try again")
 
 
 def _delete_keys(
@@ -118,8 +119,8 @@ def _delete_structure(inspector: Inspector, found: Summary, noun: str, options: 
     contents = f"{counted(found.size, noun)} ({states + '; ' if states else ''}{size(found.bytes)})"
     confirm(options, f"This deletes the whole {found.kind} {found.name!r}, with {contents}.")
     count = inspector.existing(found.name).size
-    if not options["yes"]:
-        _check_agreed(found.size, count, noun)
+    if count > found.size and not options["yes"]:
+        raise Failure(f"nothing was deleted, because there are {counted(count, noun)} by now: try again")
     inspector.run(inspector.cluster.delete(found.name))
     return count
 
@@ -140,10 +141,12 @@ def _unlock(name: str, owner: str | None, **options: Any) -> None:
 
     with inspecting(options) as inspector:
         table = inspector.cluster._built_in_locks()
-        owners = [
-            each for each in inspector.run(table.query(LockTable.holders, name)) if owner in (None, each)
-        ]
-        if not owners:
+
+        def holders() -> dict[str, int]:
+            grants = inspector.run(table.query(LockTable.holders, name))
+            return {each: grant.token for each, grant in grants.items() if owner in (None, each)}
+
+        if not (owners := holders()):
             who = "nobody holds" if owner is None else f"{owner!r:.200} does not hold"
             raise Failure(f"{who} the lock {name!r:.200}: `oarlock replica locks` lists the holders")
         confirm(
@@ -152,8 +155,9 @@ def _unlock(name: str, owner: str | None, **options: Any) -> None:
             *(f"  {each}" for each in owners),
             "The next waiter gets it at once, even if a holder that hangs is still at work.",
         )
-        # Whoever has acquired the lock since the question keeps it.
-        released = [each for each in owners if inspector.run(table.submit(LockTable.release, name, each))]
+        # Whoever has acquired the lock since the question keeps it, even if it is the same owner.
+        same = [each for each, token in holders().items() if owners.get(each) == token]
+        released = [each for each in same if inspector.run(table.submit(LockTable.release, name, each))]
     text = (
         f"Took {name!r} away from {', '.join(released)}." if released else f"{name!r} was released meanwhile."
     )
