@@ -1,7 +1,7 @@
 # docker build -t oarlock -f deploy/Dockerfile .
 # By default, the image runs the server on the container's own loopback address, so nothing outside can reach it.
 # To open it, without authentication, to whoever can reach the container, give these arguments:
-#   serve --data-dir /data --listen-client-urls http://0.0.0.0:2379
+#   serve --data-dir /data --listen-client-urls http://0.0.0.0:2379 --host-whitelist 127.0.0.1,localhost
 # For a ready member, mount its file, and give these:
 #   replica serve --config /run/secrets/member.toml --data-dir /data --monitor http://0.0.0.0:7201
 FROM python:3.12-slim AS build

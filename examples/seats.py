@@ -101,6 +101,8 @@ async def serve(replica: oarlock.Replica[Hall], port: int) -> int:
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while line := await reader.readline():
+                if line.endswith(b" HTTP/1.1\r\n"):
+                    break  # A web page can make a browser connect, and put commands into a request's body.
                 writer.write((await answer(replica, line.decode("utf-8", "replace"))).encode() + b"\n")
                 await writer.drain()
         except (ConnectionError, ValueError, asyncio.CancelledError):

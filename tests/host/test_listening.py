@@ -85,3 +85,14 @@ async def test_a_host_whose_addresses_all_refuse_has_refused() -> None:
         addresses = [*await look_up(HOST, ports.take()), *await look_up(HOST, ports.take())]
         with pytest.raises(ConnectionRefusedError):
             await connect_to_first(addresses)
+
+
+async def test_localhost_stays_on_loopback_whatever_the_hosts_file_says(monkeypatch):
+    real = socket.getaddrinfo
+
+    def resolve(host, *arguments, **options):
+        return real("192.0.2.1" if host == "localhost" else host, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    with closing(await open_port(Greeter, "localhost", 0, backlog=1)) as port:
+        assert [each.getsockname()[0] for each in port.sockets] == ["127.0.0.1"]

@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from typing import Any, Protocol
 
+from oarlock.host.addresses import is_loopback
 from oarlock.host.sockets import ProactorSocket
 
 _log = logging.getLogger(__name__)
@@ -37,6 +38,11 @@ class Port(Protocol):
 async def open_port(factory: Callable[[], asyncio.Protocol], host: str, port: int, backlog: int) -> Port:
     """Do the same as `create_server` of the running loop. Raises `OSError`."""
     loop = asyncio.get_running_loop()
+    if host == "localhost":
+        # This name needs no authentication, so a hosts file must not make it stand for a public address.
+        found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        if not all(is_loopback(str(place[0])) for *_, place in found):
+            host = "127.0.0.1"
     if sys.platform == "win32" and isinstance(loop, asyncio.ProactorEventLoop):
         return AcceptingPort(factory, await listening_sockets(host, port, backlog))
     return await loop.create_server(factory, host, port, backlog=backlog)

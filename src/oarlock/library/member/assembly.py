@@ -131,7 +131,8 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
                 f"whoever can connect to {self.address} could read and change all data, because this member "
                 f"does not authenticate its peers: {wording().how_to_authenticate_peers}. If a service mesh "
                 "authenticates them, or until a running cluster can switch, pass "
-                f"{wording().skip_authentication_setting}"
+                f"{wording().skip_authentication_setting}. If all members run on this machine, listen on "
+                "127.0.0.1 instead"
             )
 
     async def start(
