@@ -8,7 +8,7 @@ import logging
 import os
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import cast
 from oarlock.errors import CorruptSnapshot, StorageError
 from oarlock.host.clock import monotonic
 from oarlock.host.files import open_descriptor, remove, replace
+from oarlock.library.in_thread import in_thread
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.machine import Capture, CaptureFailed
 from oarlock.machine.adapter import MachineAdapter
@@ -34,9 +35,12 @@ from oarlock.storage.snapshot_file import (
     checksum_of,
     read_footer,
 )
+from oarlock.storage.snapshots import snapshot_name
 
 _log = logging.getLogger("oarlock.library")
 
+INCOMPLETE = "INCOMPLETE"
+"""The backup in a data directory that stands in for a snapshot which would omit state. No member loads it."""
 READER_SECONDS = 5.0
 """How long a named pipe may be without a reader."""
 _POLL_SECONDS = 0.05
@@ -74,6 +78,25 @@ async def back_up(
     for each in getattr(capture, "omissions", ()):
         _log.warning("%s: the backup is incomplete: %s", path, each)
     return snapshot.index
+
+
+async def file_to_copy(data_dir: Path, save: Callable[[Path | None], Awaitable[int]]) -> Path:
+    """Return a file of a running member that has its present state, for a backup. Raises `StorageError`.
+
+    Args:
+        save: Writes a backup to a path, or a snapshot if it gets None, and returns the index.
+    """
+    incomplete = data_dir / INCOMPLETE
+    try:
+        index = await save(None)
+    except StorageError as error:
+        if error.code != "omits_state":
+            raise
+        await save(incomplete)
+        return incomplete
+    with suppress(OSError):
+        await in_thread(partial(remove, incomplete, missing_ok=True))
+    return data_dir / "snapshots" / snapshot_name(index)
 
 
 def check_target(path: Path) -> None:

@@ -68,6 +68,7 @@ class _Report(msgspec.Struct):
     """The last message of a child."""
 
     omissions: Sequence[str] = ()
+    omitted_state: str = ""
     verified: bool = False
     sums: StateSums | None = None
     failure: str = ""
@@ -86,9 +87,9 @@ class _Report(msgspec.Struct):
 class _ReceivedCapture:
     """The snapshot that a child has sent. Implements `Capture`."""
 
-    def __init__(self, chunks: list[bytes], omissions: Sequence[str]) -> None:
+    def __init__(self, chunks: list[bytes], report: _Report) -> None:
         self._chunks: deque[bytes] | None = deque(chunks)
-        self.omissions = omissions
+        self.omissions, self.omitted_state = report.omissions, report.omitted_state
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the chunks once, in a worker thread. The next child would copy any memory that they keep."""
@@ -203,12 +204,13 @@ class LargeCaptures:
             capture = finish(steps)
             yield from capture.chunks()
             report.omissions = getattr(capture, "omissions", ())
+            report.omitted_state = getattr(capture, "omitted_state", "")
 
         if (result := await self._in_child(work, "snapshot")) is None:
             return None
         chunks, report = result
         report.check()
-        return _ReceivedCapture(chunks, report.omissions)
+        return _ReceivedCapture(chunks, report)
 
     async def _hand_over(self) -> None:
         """Let another member lead, because a leader that applies nothing keeps most clients waiting."""

@@ -175,7 +175,7 @@ async def test_a_state_that_differs_is_found_although_the_results_are_equal() ->
 
 @pytest.mark.slow
 async def test_a_large_state_is_compared_too() -> None:
-    async with raffles("a", "a", "c") as replicas:
+    async with raffles("b", "b", "c") as replicas:
         for number in range(5):
             await replicas[0].submit(Raffle.draw, f"{number}" * 1_000_000)
         await replicas[0].submit(Raffle.swap)

@@ -144,17 +144,26 @@ async def _fetch_backup(write: Write, timeout: float, access: RemoteAccess) -> i
     return snapshot.index
 
 
-def _request_snapshot(data_dir: Path, timeout: float) -> None:
+def _request_file(data_dir: Path, timeout: float) -> Path | None:
+    """Have a running member write its state. Return the file, or None if that is its newest snapshot."""
+    from oarlock.library.backup_file import INCOMPLETE
     from oarlock.library.member.admin_requests import send_request
 
+    path, has_leader = None, True
     try:
         send_request(data_dir, "snapshot", timeout)
     except OarlockError as refusal:
         try:
             send_request(data_dir, "salvage", timeout)
+            has_leader = False
         except OarlockError:
-            raise refusal from None
+            try:
+                path, has_leader = data_dir / INCOMPLETE, bool(send_request(data_dir, "incomplete", timeout))
+            except OarlockError:
+                raise refusal from None
+    if not has_leader:
         click.echo("Warning: this member has no leader, so other members may have later commands", err=True)
+    return path
 
 
 def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
@@ -168,11 +177,11 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
         if len(snapshot.configuration.members) > 1:  # The others may have gone on without this one.
             click.echo("Warning: this member is stopped, so other members may have later commands", err=True)
 
-    build = None
+    build = path = None
     deliver: Write = write_and_warn
     if is_running(data_dir):
         deliver = write
-        _request_snapshot(data_dir, timeout)
+        path = _request_file(data_dir, timeout)
         build = response_to(data_dir, "build", timeout)
         warn_of(data_dir, "omissions", timeout)
     elif not Past(data_dir).is_all_in_snapshot():
@@ -181,7 +190,7 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
         if (index := MemberPast(data_dir, None).back_up_latest(deliver)) is None:
             raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
         return index
-    snapshot, chunks = read_backup(newest_snapshot(data_dir))
+    snapshot, chunks = read_backup(path or newest_snapshot(data_dir))
     deliver(snapshot, chunks, build)
     return snapshot.index
 

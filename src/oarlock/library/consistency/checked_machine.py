@@ -58,6 +58,10 @@ _BEGINNING = Snapshot(1, 1, Configuration(voters=(1,)), 1)
 """Placeholder snapshot metadata for the file that stores the initial state. It is never read."""
 
 
+class _OmitsState(CaptureFailed):
+    """A snapshot could be written, but it would lack something that commands use."""
+
+
 class CheckedMachine:
     """A state machine wrapper that records checksums of command results, and verifies them on replay.
 
@@ -77,11 +81,11 @@ class CheckedMachine:
             strictly.
         captures: Captures a large state in the background, once the member runs.
         snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
+        omits_state: Whether that snapshot was only refused for what it omits, so that a backup is possible.
         omissions: What a snapshot would not restore, as of the latest look at the state.
         new_logic: The commands that have changed since the last start, without a declared version.
         has_other_code: Whether anything in the code has changed since the last start.
         warns_of_edits: Whether a changed command is still to be reported. False if a build protects the edit.
-        is_snapshot_optional: Returns whether the log can replace a snapshot, which is then verified strictly.
     """
 
     def __init__(
@@ -110,8 +114,8 @@ class CheckedMachine:
         self.new_logic: list[str] = []
         self.has_other_code = False
         self.warns_of_edits = not build
-        self.is_snapshot_optional: Callable[[], bool] = lambda: False
         self.snapshot_problem = ""
+        self.omits_state = False
         self._data_dir = data_dir
         self._opened = self._has_run_before = self._is_verifying = False
         self._stops: dict[int, list[Callable[[], None]]] = {}
@@ -232,7 +236,7 @@ class CheckedMachine:
         then = (
             "so none is written"
             if self.adapter.backend.is_derived
-            else "so a restart or a backup would lose some state"
+            else "so backups are incomplete, and none is written if commands use that value"
         )
         omitted = (f"a snapshot does not restore {label}, {then}: {each}" for each in self.omissions)
         return (
@@ -296,7 +300,7 @@ class CheckedMachine:
         if self.captures is not None and self.captures.is_needed:
             return LargeCapture(partial(self._capture_large, self.captures))
         with self._noting_failure(), activity("snapshot"):
-            capture = self.snapshots.snapshot(whole=self.closing or self.is_snapshot_optional())
+            capture = self.snapshots.snapshot(whole=self.closing)
         return ChunkSource(partial(self._chunks, capture), capture.close)
 
     async def _capture_after_entry(self, on_frozen: Callable[[], None]) -> Capture:
@@ -310,7 +314,7 @@ class CheckedMachine:
         def begin() -> Stepwise[Capture]:
             self._check_capturable()
             on_frozen()
-            return self.snapshots.snapshot_steps(whole=self.closing or self.is_snapshot_optional())
+            return self.snapshots.snapshot_steps(whole=self.closing)
 
         with self._noting_failure(lasting_only=True):
             capture = await captures.snapshot(begin)
@@ -342,9 +346,18 @@ class CheckedMachine:
         if self.archive is not None and (needed := getattr(capture, "disk_bytes", 0)):
             self.archive.trim_if_enough(needed)
         with self._noting_failure():
-            yield from capture.chunks()
-        self.snapshot_problem = ""
+            for chunk in capture.chunks():
+                self._refuse_omitted_state(capture)
+                yield chunk
+            self._refuse_omitted_state(capture)
+        self.snapshot_problem, self.omits_state = "", False
         self.note(getattr(capture, "omissions", ()))
+
+    def _refuse_omitted_state(self, capture: Capture) -> None:
+        """Keep the log, which can rebuild what a snapshot lacks. A battery's items are checked as they go."""
+        if self.adapter.backend.may_omit_state and (problem := getattr(capture, "omitted_state", "")):
+            self.note(getattr(capture, "omissions", ()))
+            raise _OmitsState(problem) from ValueError(problem)
 
     @contextmanager
     def _noting_failure(self, *, lasting_only: bool = False) -> Iterator[None]:
@@ -352,7 +365,7 @@ class CheckedMachine:
             yield
         except CaptureFailed as error:
             if error.__cause__ is not None or not lasting_only:
-                self.snapshot_problem = str(error)
+                self.snapshot_problem, self.omits_state = str(error), isinstance(error, _OmitsState)
             raise
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
@@ -395,6 +408,7 @@ class CheckedMachine:
             )
         self._stops = {index: calls for index, calls in self._stops.items() if index > applied_index}
         self.snapshot_problem = self.replay.problem = ""
+        self.omits_state = False
         self.replay.restart()
 
     def close(self) -> None:

@@ -9,7 +9,6 @@ from functools import partial
 
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.raft import Index, Raft
-from oarlock.raft.progress import ProgressState
 
 _STABLE_PACKAGES = ("oarlock.batteries.", "oarlock.library.")
 """The logged commands of these state machines have the same effect in every release."""
@@ -20,21 +19,11 @@ def send_snapshots_to_new_members(raft: Raft, machine: CheckedMachine) -> None:
     adapter = machine.adapter
     machines = [adapter.backend.machine, *adapter.parts]
     if not all(type(each).__module__.startswith(_STABLE_PACKAGES) for each in machines):
-        raft.snapshots.unrepeatable_index = partial(_unrepeatable_index, raft, machine)
-        machine.is_snapshot_optional = partial(_could_send_log, raft)
+        raft.snapshots.unrepeatable_index = partial(_unrepeatable_index, machine)
 
 
-def _unrepeatable_index(raft: Raft, machine: CheckedMachine) -> Index:
+def _unrepeatable_index(machine: CheckedMachine) -> Index:
     adapter = machine.adapter
     if not adapter.snapshots_enabled or adapter.backend.stateless_peers:
         return 0
-    # A newer snapshot would omit more than the present one. With the whole log, it would fail instead.
-    if machine.omissions and raft.log.base_index:
-        return 0
     return max(adapter.replaced_at, adapter.execution.code_needed_until)
-
-
-def _could_send_log(raft: Raft) -> bool:
-    """Whether a follower waits for a snapshot, although this leader still has all entries."""
-    states = [each.state for each in raft.progress.values()]
-    return not raft.log.base_index and ProgressState.SNAPSHOT in states

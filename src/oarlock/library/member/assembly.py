@@ -187,7 +187,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         # A database pays for each batch with a transaction, so an unwatched follower merges small ones.
         interval = UNWATCHED_INTERVAL if backend.has_transactions else self.config.unwatched_interval
         return msgspec.structs.replace(
-            self.config, keep_uncovered=backend.is_derived, unwatched_interval=interval
+            self.config, keep_uncovered=backend.may_omit_state, unwatched_interval=interval
         )
 
     async def _start(
@@ -219,9 +219,9 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             callers=Callers.of(self.address.host, authenticated=self.authenticates_peers),
         )
         ssl_server, ssl_client = await self._peer_contexts()
-        # The core of a derived class keeps the entries after its snapshot, so it needs them at the start.
+        # If snapshots may be refused, the core keeps the entries after its own, and needs them at the start.
         backend = machine.adapter.backend
-        rereads = backend.can_snapshot and not backend.is_derived and backend.stage is None
+        rereads = backend.can_snapshot and not backend.may_omit_state and backend.stage is None
         backups = None
         if self.backups and self.data_dir:
             has_file = isinstance(self.certificates.cert_file, Credentials)

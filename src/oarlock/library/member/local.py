@@ -37,7 +37,7 @@ from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
 from oarlock.library.backup.places import check_usable_here
 from oarlock.library.backup.row_check import RowCheck
 from oarlock.library.backup.schedule import BackupSchedule
-from oarlock.library.backup_file import BackupFile, back_up, check_target
+from oarlock.library.backup_file import INCOMPLETE, BackupFile, back_up, check_target, file_to_copy
 from oarlock.library.changes import StateChange
 from oarlock.library.connections import setup_problem
 from oarlock.library.consistency.watchdog import Watchdog
@@ -68,7 +68,6 @@ from oarlock.runtime.startup import Step
 from oarlock.runtime.status import Status
 from oarlock.storage import RealFiles
 from oarlock.storage.datadir import unusable
-from oarlock.storage.snapshots import snapshot_name
 
 if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
@@ -381,11 +380,11 @@ class LocalAccess(MemberAccess):
         await self.frontend.wait_for_level(seconds)
         return await self._save_applied(backup, timeout)
 
-    async def _salvage(self) -> int:
-        """Write a snapshot of what a member without a leader has applied."""
+    async def _salvage(self, backup: Path | None = None) -> int:
+        """Write a snapshot or a backup of what a member without a leader has applied."""
         if self.running().leader_id:
             raise Busy("this member has a leader again: repeat the request")
-        return await self._save_applied(None, WRITE_SECONDS)
+        return await self._save_applied(backup, WRITE_SECONDS)
 
     async def _save_applied(self, backup: Path | None, timeout: float) -> int:
         runtime = self.running()
@@ -395,7 +394,8 @@ class LocalAccess(MemberAccess):
                 f"{self.commands.label} needs annotated attributes, or the methods `snapshot` and `restore`, "
                 f"for a snapshot or a backup: {self._machine.backend.no_snapshots}"
             )
-        if backup is not None:
+        data_dir = self._assembly.data_dir
+        if backup is not None and (data_dir is None or backup != data_dir / INCOMPLETE):
             check_target(backup)
         try:
             async with asyncio.timeout(timeout):
@@ -409,8 +409,17 @@ class LocalAccess(MemberAccess):
             raise RequestTimeout(timeout, False) from None
 
     async def _snapshot_file(self, data_dir: Path, salvages: bool) -> BackupFile:
-        index = await (self._salvage() if salvages else self.snapshot(None, WRITE_SECONDS))
-        return await in_thread(BackupFile.at, data_dir / "snapshots" / snapshot_name(index))
+        save = self._salvage if salvages else partial(self.snapshot, timeout=WRITE_SECONDS)
+        return await in_thread(BackupFile.at, await file_to_copy(data_dir, save))
+
+    async def _write_incomplete(self) -> int:
+        """Write the backup `INCOMPLETE`, and return 1 if this member has a leader, or else 0."""
+        data_dir, has_leader = self._assembly.data_dir, bool(self.running().leader_id)
+        if data_dir is None or not self._components.machine.omits_state:
+            raise UsageError("the snapshots of this member omit no state")
+        path = data_dir / INCOMPLETE
+        await (self.snapshot(path, WRITE_SECONDS) if has_leader else self._salvage(path))
+        return int(has_leader)
 
     def _check_own_state(self) -> None:
         self.frontend.reads.check_readable()
@@ -423,6 +432,7 @@ class LocalAccess(MemberAccess):
         return {
             "snapshot": partial(self.snapshot, None, WRITE_SECONDS),
             "salvage": self._salvage,
+            "incomplete": self._write_incomplete,
             "upgrade": partial(self.upgrade, seconds),
             "level": self._level,
             "build": self._build_in_force,

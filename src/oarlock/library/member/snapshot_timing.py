@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
-from oarlock.errors import Stopped, StorageError
+from oarlock.errors import Stopped, StorageError, with_code
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
@@ -100,5 +100,6 @@ class SnapshotTiming:
             return (await self._runtime.write_snapshot()).snapshot.index
         except StorageError:
             if problem := self._machine.snapshot_problem:
-                raise StorageError(f"cannot write a snapshot: {problem}") from None
+                error = StorageError(f"cannot write a snapshot: {problem}")
+                raise (with_code(error, "omits_state") if self._machine.omits_state else error) from None
             raise

@@ -7,6 +7,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,10 +20,9 @@ from oarlock.host.descriptors import is_in_reserve, open_files_max, raise_limit
 from oarlock.host.forks import keep_from_children
 from oarlock.host.listening import open_port
 from oarlock.library.access import Access
-from oarlock.library.backup_file import read_backup
+from oarlock.library.backup_file import file_to_copy, read_backup
 from oarlock.library.config_files import Credentials
 from oarlock.library.in_thread import in_thread
-from oarlock.library.past.replay import newest_snapshot
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import (
     HEARTBEAT_SECONDS,
@@ -282,8 +282,8 @@ class RemoteService(Service):
             raise UsageError("this member keeps its state in memory, so it has no backup to send")
         expected, chunks = self._backups.pop(connection, (0, iter(())))
         if not piece:
-            await connection.require_admin().snapshot(None, timeout)
-            snapshot, chunks = await in_thread(read_backup, await in_thread(newest_snapshot, self._data_dir))
+            save = partial(connection.require_admin().snapshot, timeout=timeout)
+            snapshot, chunks = await in_thread(read_backup, await file_to_copy(self._data_dir, save))
             data = encode(snapshot)
         elif piece == expected:
             data = await in_thread(lambda: next(filter(None, chunks), b""))

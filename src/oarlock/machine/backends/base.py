@@ -106,6 +106,7 @@ class Backend(ABC):
         engine: The name and version of what executes the commands besides Python, or "".
         snapshot_engine: The `engine` that has written the loaded snapshot, or "".
         is_derived: Whether `snapshot` and `restore` are derived from annotations.
+        may_omit_state: Whether a snapshot may turn out to lack state, so that the log has to be kept.
         has_anchors: Whether a cache or a helper refers to an object of the state.
         no_snapshots: Why they could not be derived for a class that has neither, or "".
         provisional: The fields, parts and enum members of the state that the majority's code lacks.
@@ -120,7 +121,7 @@ class Backend(ABC):
     statement_log: StatementLog | None = None
     keeper: Keeper | None = None
     engine = snapshot_engine = ""
-    is_derived = False
+    is_derived = may_omit_state = False
     has_anchors = False
     no_snapshots = ""
 

@@ -24,8 +24,10 @@ from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.census import Stepwise, finish
 from oarlock.machine.snapshots.format import DecodedSnapshot
+from oarlock.machine.snapshots.initial import machines_in
 from oarlock.machine.snapshots.methods import SnapshotMethods
 from oarlock.machine.snapshots.reader import StateReader
+from oarlock.machine.snapshots.settings import analyze_commands
 from oarlock.machine.snapshots.state_sums import (
     LIVE,
     LIVE_VALUES_MAX,
@@ -71,9 +73,13 @@ class ObjectBackend(Backend):
                     "caches: rebuild the others in a method with @oarlock.after_restore"
                 )
         self._loader = None if methods is None else StateReader(methods)
-        self._writer = None if self._loader is None or self.no_snapshots else StateWriter(self._loader)
-        self._methods = None if self._writer is None else methods
+        self._methods = None if self.no_snapshots else methods
         """The methods, if they may also write a snapshot."""
+        commands = analyze_commands(machine, self.classes())
+        self._writer = None
+        if self._loader is not None and self._methods is not None:
+            self._writer = StateWriter(self._loader, commands)
+            self.may_omit_state = self._methods.is_derived or not all(map(_is_built_in, machines_in(machine)))
         self._derived = None if self._methods is None else self._methods.derived
         self._has_loaded = False
         if self._derived is not None:
@@ -92,7 +98,7 @@ class ObjectBackend(Backend):
             self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
         parts = {} if self._methods is None else self._methods.whole_parts()
         self._query_changes = QueryChanges(
-            machine, parts, self.classes(), self.surprises, can_repair=self.can_snapshot
+            machine, parts, commands, self.surprises, can_repair=self.can_snapshot
         )
         self._queried = False
         self._has_pure_queries = vars(type(machine)).get("__oarlock_pure_queries__", False)
@@ -242,6 +248,11 @@ class ObjectBackend(Backend):
 
     def classes(self) -> list[type]:
         return [] if self._methods is None else self._methods.classes()
+
+
+def _is_built_in(machine: StateMachine) -> bool:
+    """Whether a class is one of ours, whose commands only store values that have passed a gate."""
+    return type(machine).__module__.startswith(("oarlock.batteries.", "oarlock.library."))
 
 
 def _check_renames(machine: StateMachine) -> None:

@@ -8,7 +8,7 @@ compared, and nothing inside them.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from operator import is_
 from typing import Any, TypeVar
 
@@ -18,9 +18,9 @@ from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.former_names import former_names
 from oarlock.machine.encoding.graph import caches_of
 from oarlock.machine.encoding.incremental import CopyOnWriteMachine, own_attributes
-from oarlock.machine.parts import by_prefix, is_annotated, parts_by_path
+from oarlock.machine.parts import is_annotated, parts_by_path
 from oarlock.machine.snapshots.advice import declare_cache
-from oarlock.machine.snapshots.settings import COMMANDS, Changes, methods_of
+from oarlock.machine.snapshots.settings import Changes
 from oarlock.machine.snapshots.state_sums import StateSums, SumKey, parse_key
 
 T = TypeVar("T")
@@ -39,7 +39,7 @@ class QueryChanges:
 
     Args:
         parts: The parts with a `snapshot` of their own that is encoded all at once, by their paths.
-        classes: The classes that the state may come to hold.
+        commands: See `analyze_commands`.
         surprises: Receives the warnings.
         can_repair: Whether a member that differs could take a peer's snapshot.
     """
@@ -48,7 +48,7 @@ class QueryChanges:
         self,
         machine: StateMachine,
         parts: Mapping[str, StateMachine],
-        classes: Iterable[type],
+        commands: Changes | None,
         surprises: dict[str, str],
         *,
         can_repair: bool,
@@ -57,7 +57,7 @@ class QueryChanges:
         owners = {"": machine, **parts, **annotated}
         self._owners, self._surprises, self._can_repair = owners, surprises, can_repair
         self._ignored = {path: _caches_and_internals(owner) for path, owner in owners.items()}
-        self._commands = _analyze_commands(machine, classes)
+        self._commands = commands
         self._local: set[str] = set()
         """The local attributes, by the paths under which they are stored, such as "till.memo"."""
         self._touched: set[tuple[str, str]] = set()
@@ -80,7 +80,7 @@ class QueryChanges:
         """Undo the changes to one state machine, or make them local. Describe those that need an error."""
         owner, commands, problems = self._owners[path], self._commands, []
         for name in sorted(_changed_names(owner, before) - self._ignored[path]):
-            if commands is not None and not (name in commands.uses.assigned or commands.could_read(name)):
+            if commands is not None and not commands.could_use(name):
                 self._make_local(path, name)
                 continue
             self._touched.add((path, name))
@@ -134,15 +134,6 @@ def _covers(key: SumKey, attribute: str) -> bool:
     if key.column is None:
         return not key.part or attribute.startswith(f"{key.part}.")
     return f"{key.path}.".startswith(f"{attribute}.")
-
-
-def _analyze_commands(machine: StateMachine, classes: Iterable[type]) -> Changes | None:
-    """Return what the commands of a state machine and of its parts do, or None if that is unknown."""
-    try:
-        methods = [each for part in by_prefix(machine).values() for each in methods_of(part, COMMANDS)]
-        return Changes(machine, COMMANDS, [*methods, *classes])
-    except Exception:  # Looking at an object can run any code of its class.
-        return None
 
 
 def _caches_and_internals(machine: StateMachine) -> frozenset[str]:

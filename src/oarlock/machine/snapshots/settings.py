@@ -23,6 +23,7 @@ from oarlock.machine.analysis.reach import Reach
 from oarlock.machine.declare import kind_of
 from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
 from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.parts import by_prefix
 from oarlock.machine.snapshots.copies import copy_of
 
 COMMANDS = ("command", "upgrade")
@@ -119,6 +120,26 @@ class Changes:
 
     def could_read(self, name: str) -> bool:
         return self.uses.mentions([name, *_REFLECTION, *_INDIRECTION])
+
+    def could_use(self, name: str) -> bool:
+        return name in self.uses.assigned or self.could_read(name)
+
+    def could_reach(self, owner: Any, name: str) -> bool:
+        """Like `could_use`, but also through an object that the attribute now shares with another one."""
+        own = all_attributes(owner)
+        if name not in own or self.could_use(name) or is_machine(own[name]):
+            return True
+        others = (each for other, each in own.items() if other != name)
+        return bool(ids := mutable_ids([own[name]])) and not ids.isdisjoint(mutable_ids(others))
+
+
+def analyze_commands(machine: Any, classes: Iterable[type]) -> Changes | None:
+    """Return what the commands of a state machine and of its parts do, or None if that is unknown."""
+    try:
+        methods = [each for part in by_prefix(machine).values() for each in methods_of(part, COMMANDS)]
+        return Changes(machine, COMMANDS, [*methods, *classes])
+    except Exception:  # Looking at an object can run any code of its class.
+        return None
 
 
 def checksum_of(setting: Any) -> int | None:

@@ -43,6 +43,7 @@ class Inspection:
         strict: Whether an omission fails the capture.
         tags: Whether the snapshot may have tags, and values that their validators reject.
         omits_settings: Whether a derived snapshot leaves out what no command changes.
+        omitted_state: Describes the first omission that concerns something which commands use, or is "".
         exact: Whether the rule `Since.EXACT_STATES` applies.
     """
 
@@ -52,6 +53,7 @@ class Inspection:
         self.items = Comparison(of_state=True)
         self.details: dict[str, list[msgspec.Raw]] = {}
         self.omissions: list[str] = []
+        self.omitted_state = ""
         self.verified, self.uncopyable = True, False
 
     @property
@@ -96,6 +98,11 @@ class StateCapture:
     def omissions(self) -> list[str]:
         """What a restore would lose. The list is complete once the chunks or checksums have been read."""
         return self._inspection.omissions
+
+    @property
+    def omitted_state(self) -> str:
+        """Why the snapshot must not replace the log, or "". It is known when `omissions` is."""
+        return self._inspection.omitted_state
 
     @property
     def verified(self) -> bool:

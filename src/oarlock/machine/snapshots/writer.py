@@ -53,6 +53,7 @@ from oarlock.machine.snapshots.format import (
 from oarlock.machine.snapshots.large_states import in_slices
 from oarlock.machine.snapshots.methods import VALUES_MAX
 from oarlock.machine.snapshots.reader import StateReader
+from oarlock.machine.snapshots.settings import Changes
 from oarlock.machine.snapshots.sliced_state import SlicedState
 from oarlock.machine.snapshots.stand_ins import Endless, StandIn
 from oarlock.machine.snapshots.state_capture import (
@@ -109,15 +110,16 @@ class StateWriter:
 
     Args:
         reader: Decodes what was encoded, for the verification.
+        commands: What the commands of the root state machine and of all its parts do, if that is known.
 
     Attributes:
         slicing: Applies to the parts too.
     """
 
-    def __init__(self, reader: StateReader) -> None:
+    def __init__(self, reader: StateReader, commands: Changes | None) -> None:
         self.methods = methods = reader.methods
-        self._reader = reader
-        self._parts = {name: StateWriter(part) for name, part in reader.parts.items()}
+        self._reader, self._commands = reader, commands
+        self._parts = {name: StateWriter(part, commands) for name, part in reader.parts.items()}
         self._label = f"{methods.name}.snapshot" + (f" of the part {methods.path}" if methods.path else "")
         self._needs_details = False
         self._exactness = Exactness(
@@ -391,6 +393,16 @@ class StateWriter:
                 raise CaptureFailed(problem) from ValueError(str(each))
             if text not in inspection.omissions and len(inspection.omissions) < _OMISSIONS_MAX:
                 inspection.omissions.append(text)
+            if not inspection.omitted_state and inspection.drop is not None and self._is_state(path):
+                inspection.omitted_state = f"a snapshot would not restore {methods.name}: {text}"
+
+    def _is_state(self, path: str) -> bool:
+        """Whether commands could use an attribute. The log would not restore any other one either."""
+        try:
+            name = path.partition(".")[0]
+            return self._commands is None or self._commands.could_reach(self.methods.machine, name)
+        except Exception:  # For example, another thread changes an attribute.
+            return True
 
     def _refuse(self, distortion: str, found: list[Difference]) -> None:
         if distortion and found[0].needs_upgrade:
