@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from oarlock.machine.encoding.non_finite import is_spelling, spelled
 from oarlock.machine.encoding.table_models import check_loaded, is_sqlmodel, is_table, with_typed_fields
 
 
@@ -46,12 +47,13 @@ def fields_of(value: Any) -> Any:
         )
     check_loaded(value)
     try:  # A value of an unexpected class needs no warning, because it is compared with its copy.
-        return value.model_dump(mode="json", by_alias=False, round_trip=True, warnings=False)
+        fields = value.model_dump(mode="json", by_alias=False, round_trip=True, warnings=False)
     except UnicodeDecodeError as error:
         raise ValueError(
             f"{type(value).__name__} has bytes that are not UTF-8: set ser_json_bytes and val_json_bytes to "
             '"base64" in its model_config'
         ) from error
+    return spelled(fields) if is_spelling() else fields
 
 
 encode_value = msgspec.msgpack.Encoder(enc_hook=fields_of).encode

@@ -67,7 +67,7 @@ def _for_checksums(
         # Only dates and decimals need the round trip that a proof saves.
         if (zones or has_decimals) and (proven := exact.for_checksums(some, as_text=not has_decimals)):
             return proven
-        encoded = methods.encode_slice(some, tags=tags, zones=zones)
+        encoded = methods.encode_slice(some, tags=tags, zones=zones, loadable=False)
         if not has_decimals:
             return encoded
         return encode_value(methods.codec.tagged(methods.codec.load(encoded), tags=tags))

@@ -20,10 +20,9 @@ from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.encoding.codec import Codec, with_text_dates
 from oarlock.machine.encoding.details import details_of, with_details
 from oarlock.machine.encoding.equality import is_equal
-from oarlock.machine.encoding.graph import (
-    caches_of,
-)
+from oarlock.machine.encoding.graph import caches_of, children, reachable
 from oarlock.machine.encoding.incremental import is_incremental, own_attributes
+from oarlock.machine.encoding.non_finite import is_non_finite, may_have_non_finite, spelled, spelling
 from oarlock.machine.encoding.pydantic_models import Incomplete, encode_value, fields_of, from_fields
 from oarlock.machine.encoding.renames import has_renamed_keys, rename_to_stored_keys
 from oarlock.machine.encoding.round_trip import (
@@ -109,6 +108,7 @@ class SnapshotMethods:
             raise UsageError(f"{self.name}.restore: the annotated type cannot be stored: {error}") from None
         self.schema = Schema(type_, subclasses=True)
         self._compare = comparison_for(type_) if has_annotated_dates(type_) else None
+        self._has_models = any(each.is_model for each in with_subclasses(self.codec.tree))
         self.checked: set[type] = set()
         """The model classes already checked for the current snapshot."""
         self.stores_members = True
@@ -271,13 +271,19 @@ class SnapshotMethods:
             rename_to_stored_keys(self.codec.tree, self.derived.snapshot(twin))
         return self.is_derived or not has_renamed_keys(self.codec.tree)
 
-    def encode_state(self, state: Any, *, tags: bool = True, is_exact: bool = False) -> bytes:
+    def encode_state(
+        self, state: Any, *, tags: bool = True, is_exact: bool = False, loadable: bool = True
+    ) -> bytes:
         """Encode a state in a form that keeps its time zones, and from feature level 3 its classes.
 
         Args:
             is_exact: Whether the state is proven exact, so that no comparison has to confirm the form.
+            loadable: If False, the infinities and NaN in models stay floats, as all releases sum them.
         """
         encoded = self._encode(form := self.codec.tagged(state, tags=tags))
+        if loadable and self.needs_spelling(encoded):
+            with spelling():
+                return self.encode_state(state, tags=tags, loadable=False)
         if self._compare is None or not may_lose_zones(encoded):
             return encoded
         if is_exact:
@@ -285,17 +291,24 @@ class SnapshotMethods:
                 return with_text_dates(form)
         return with_zones(form, encoded, self.codec.load, self._compare) or encoded
 
+    def needs_spelling(self, encoded: bytes) -> bool:
+        """Whether an encoded state may have a model with an infinity or NaN, which could not be loaded."""
+        return self._has_models and may_have_non_finite(encoded)
+
     @property
     def has_dates(self) -> bool:
         """Whether the type of the state has datetimes, which `encode_state` may store as text."""
         return self._compare is not None
 
-    def encode_slice(self, state: Any, *, tags: bool, zones: bool) -> bytes:
+    def encode_slice(self, state: Any, *, tags: bool, zones: bool, loadable: bool = True) -> bytes:
         """Like `encode_state`, but the caller decides for all slices whether datetimes are stored as text.
 
         Raises `LosesZones`.
         """
         encoded = self._encode(form := self.codec.tagged(state, tags=tags))
+        if loadable and self.needs_spelling(encoded):
+            with spelling():
+                return self.encode_slice(state, tags=tags, zones=zones, loadable=False)
         if self._compare is None or not zones:
             return encoded
         if not (exact := with_zones(form, encoded, self.codec.load, self._compare)):
@@ -310,8 +323,10 @@ class SnapshotMethods:
         # Check one instance per class, for speed: the cause is usually a field type such as `SecretStr`.
         if kind not in self.checked:
             self.checked.add(kind)
+            if (self.incremental or self.initial.has_twins) and _holds_non_finite(value):
+                return fields  # It may need its details, so the trial restore judges it.
             try:
-                restored = from_fields(kind, fields)
+                restored = from_fields(kind, spelled(fields))
             except ValueError:  # A validator rejects it, which the trial restore judges.
                 return fields
             if (lost := compare_models(value, restored)) and not _loads_as_stored(value, fields):
@@ -353,6 +368,10 @@ class SnapshotMethods:
                 )
 
         return drop
+
+
+def _holds_non_finite(model: Any) -> bool:
+    return any(is_non_finite(item) for each in reachable([model]) for item in children(each))
 
 
 def _loads_as_stored(model: Any, fields: Any) -> bool:

@@ -75,6 +75,8 @@ class CapturedPart(typing.NamedTuple):
     """The attributes that `restore` sets to something of its own, such as the time."""
     omitted: Sequence[str] = ()
     """The settings that the state leaves out."""
+    loadable: bytes = b""
+    """An encoded `state` as a snapshot has it. One for checksums may differ: see `encode_state`."""
 
 
 Piece = bytes | Iterator[bytes] | CapturedPart

@@ -18,6 +18,7 @@ from zlib import crc32
 
 import msgspec
 
+from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.built_in.sessions import Sessions
 from oarlock.machine.context import DecimalSettings
@@ -250,14 +251,16 @@ class StateWriter:
         return CapturedPart(self, sliced, [], omitted=omitted)
 
     def _encode_whole(self, state: Any, omitted: list[str], inspection: Inspection) -> CapturedPart:
-        try:
-            encoded = self.methods.encode_state(state, tags=inspection.tags)
-        except Exception as error:
-            raise self._failed(error) from error
         for_snapshot, twin, found = inspection.drop is not None, None, list[Difference]()
         try:
+            encoded = loadable = self.methods.encode_state(state, tags=inspection.tags, loadable=for_snapshot)
+            if not for_snapshot and self.methods.needs_spelling(encoded):
+                loadable = self.methods.encode_state(state, tags=inspection.tags)
+        except Exception as error:
+            raise self._failed(error) from error
+        try:
             if for_snapshot or len(encoded) <= WALKED_BYTES_MAX:
-                twin, found = self._read_back(state, encoded, inspection)
+                twin, found = self._read_back(state, loadable, inspection)
             if found and for_snapshot and not self.methods.is_derived:
                 self._refuse(verification.distortion(state, self.methods.pair.snapshot(twin), found), found)
         except CaptureFailed:
@@ -280,7 +283,7 @@ class StateWriter:
             for name, each in attributes(twin).items()
             if name in changed and layout(type(each)).kind is LEAF
         ]
-        return CapturedPart(self, encoded, [], twin, local, omitted)
+        return CapturedPart(self, encoded, [], twin, local, omitted, loadable)
 
     def _state_for(self, inspection: Inspection) -> tuple[Any, list[str]]:
         """Return the state that a capture has to encode, and the settings that it omits."""
@@ -511,9 +514,7 @@ class StateWriter:
             elif isinstance(state, bytes):
                 typed = state
                 if self.methods.schema.has_decimals:
-                    typed = encode_value(
-                        self.methods.codec.tagged(self.methods.codec.load(state), tags=inspection.tags)
-                    )
+                    typed = encode_value(self.methods.codec.tagged(self._load(part), tags=inspection.tags))
                 sums[self._key_of(part)] = unordered(typed, self.methods.schema.optional)
                 yield
                 if part.twin is not None and self.methods.store_keys(part.twin):
@@ -543,6 +544,13 @@ class StateWriter:
         sums |= {
             f"{self.methods.path}|{name}": each for name, each in columns.items() if name not in part.local
         }
+
+    def _load(self, part: CapturedPart) -> Any:
+        """Decode a state that was captured for checksums, in the form that 0.10 sums, if that loads."""
+        if isinstance(part.state, bytes) and part.state != part.loadable:  # compat-data: 0.10
+            with suppress(*DECODE_ERRORS):
+                return self.methods.codec.load(part.state)
+        return self.methods.codec.load(part.loadable)
 
     def _key_of(self, part: CapturedPart) -> str:
         # A version of the class with other settings omits others, and so cannot compare this sum.
