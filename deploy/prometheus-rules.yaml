@@ -16,6 +16,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found another cluster among its peers, and both may accept writes"
           description: "`oarlock doctor` describes both. Stop the one that you do not keep."
+      - alert: OarlockReplicasDiffer
+        # A repair can end between two scrapes, so the second term keeps the alert up for an hour.
+        expr: oarlock_replicas_differ{job="oarlock"} == 1 or delta(oarlock_difference_index{job="oarlock"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found that the replicas differ in a result or in their state"
+          description: "`oarlock doctor` names the command, and the members that agree."
       - alert: OarlockMemberDown
         expr: up{job="oarlock"} == 0
         for: 5m

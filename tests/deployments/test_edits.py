@@ -313,7 +313,7 @@ async def test_results_outvote_a_member_again_once_the_others_have_taken_its_sta
 
 
 class Erratic(Counter):
-    @oarlock.command
+    @oarlock.command(unsafe_skip_determinism_check=True)
     def add(self, amount: int) -> None:
         self.value = int.from_bytes(os.urandom(7))
 

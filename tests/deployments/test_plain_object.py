@@ -196,7 +196,7 @@ def test_a_canary_is_not_followed_while_a_voter_with_the_majority_s_state_is_dow
 
 
 class Stamped(Visits):
-    @oarlock.command
+    @oarlock.command(unsafe_skip_determinism_check=True)
     def stamp(self) -> None:
         self.total = os.getpid()
 
@@ -298,7 +298,7 @@ class Shop(oarlock.StateMachine, caches=["asked"]):
         self.by_id.setdefault(1, self.by_name.setdefault("ann", Order())).history.append(next(self.ids))
         return self.by_name["ann"].history
 
-    @oarlock.command
+    @oarlock.command(unsafe_skip_determinism_check=True)
     def draw(self) -> uuid.UUID:
         return uuid.uuid4()  # as with `list(a_set)`, each process has another result
 

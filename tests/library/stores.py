@@ -65,6 +65,6 @@ class StoreWithSharedList(Store):
 
 
 class StoreWithClock(Store):
-    @oarlock.command
+    @oarlock.command(unsafe_skip_determinism_check=True)
     def note(self, key: int) -> None:
         self.rows[key] = time.time_ns()

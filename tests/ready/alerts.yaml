@@ -51,6 +51,22 @@ tests:
           - {labels: '{alertname="OarlockTwoClusters"}', value: 1}
   - interval: 1m
     input_series:
+      - {series: 'oarlock_replicas_differ{job="oarlock",instance="a"}', values: 0x4 1x80}
+      - {series: 'oarlock_difference_index{job="oarlock",instance="a"}', values: 0x4 7x80}
+      - {series: 'oarlock_replicas_differ{job="oarlock",instance="b"}', values: 0x85}
+      - {series: 'oarlock_difference_index{job="oarlock",instance="b"}', values: 0x4 7x80}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 3m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="OarlockReplicasDiffer"}', value: 2}
+      - expr: count by (instance) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - {labels: '{instance="a"}', value: 1}
+  - interval: 1m
+    input_series:
       - {series: 'oarlock_snapshot_failing{job="oarlock",instance="a"}', values: 0 1 1 0 1x10}
     promql_expr_test:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 8m, exp_samples: []}

@@ -20,6 +20,7 @@ from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.applied_commands import AppliedCommands
 from oarlock.library.backup.places import is_url, resolved
 from oarlock.library.backup.settings import Backups
+from oarlock.library.consistency.randomness_in_commands import refuse_randomness
 from oarlock.library.events import ClusterChanges
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.identity import BootstrapArguments, own_peer_url
@@ -176,8 +177,8 @@ class Replica(ClusterHandle[M]):
             optional.
 
     Raises:
-        UsageError: An argument is invalid, or the member would listen beyond loopback without authenticating
-            its peers.
+        UsageError: An argument is invalid, a command on objects is visibly not deterministic, or the member
+            would listen beyond loopback without authenticating its peers.
     """
 
     _access: MemberAccess
@@ -229,6 +230,7 @@ class Replica(ClusterHandle[M]):
         self._is_tie_breaker = tie_breaker
         self._heals = bootstrap_expect is not None
         self._adapter = _adapter_for(NoState() if machine is None else machine, shared)
+        refuse_randomness(self._adapter)
         machine = cast(M, self._adapter.backend.machine)
         self._name = name
         guesses_address = False

@@ -55,6 +55,7 @@ class CommandTable:
         machines: The state machine, its parts and the built-in ones, by the prefix of their commands.
         extensions: The built-in lock and TTL state, whose commands are also in the table.
         upgrades: The state migration methods, each with its target version.
+        refused: Why this member accepts no new calls of a command, by each of the command's names.
         original_parts: Notices a part that a method has replaced; None if there are no parts.
 
     Raises:
@@ -70,6 +71,7 @@ class CommandTable:
         self.machines: dict[str, StateMachine] = {}
         self.original_parts = OriginalParts(machine) if parts else None
         self.other_versions = OtherVersions()
+        self.refused: dict[str, str] = {}
         self._unusable: dict[str, str] = {}
         self._levels: dict[str, int] = {}
         """The feature levels that commands need, by their names."""

@@ -32,6 +32,8 @@ class CommandOptions(NamedTuple):
 
     since: int | Mapping[str, int] = 1
     was: tuple[str, ...] = ()
+    is_exempt: bool = False
+    """Whether the command is never refused for not being deterministic."""
 
 
 class StateMachine:
@@ -94,10 +96,17 @@ class StateMachine:
 def command(function: Function) -> Function: ...
 @overload
 def command(
-    *, since: int | Mapping[str, int] = 1, was: str | Sequence[str] = ()
+    *,
+    since: int | Mapping[str, int] = 1,
+    was: str | Sequence[str] = (),
+    unsafe_skip_determinism_check: bool = False,
 ) -> Callable[[Function], Function]: ...
 def command(
-    function: Function | None = None, *, since: int | Mapping[str, int] = 1, was: str | Sequence[str] = ()
+    function: Function | None = None,
+    *,
+    since: int | Mapping[str, int] = 1,
+    was: str | Sequence[str] = (),
+    unsafe_skip_determinism_check: bool = False,
 ) -> Function | Callable[[Function], Function]:
     """Mark a method as a command, which may change the state and is replicated.
 
@@ -112,15 +121,19 @@ def command(
             added them. A call raises `WrongVersion` if the cluster has not reached the required version.
         was: The former name of a renamed command, or several former names, oldest first. Log entries keep
             using the command's oldest name.
+        unsafe_skip_determinism_check: Accept a command on objects although it reads the clock, uses
+            randomness or picks from a set of strings, for example because it only logs the time. If its
+            changes or its result depend on such a value, the members differ.
     """
     former = (was,) if isinstance(was, str) else tuple(was)
     if not all(isinstance(name, str) and name.isidentifier() for name in former):
         raise UsageError(f"was={was!r}: give the former name of the method")
     for each in since.values() if isinstance(since, Mapping) else [since]:
         check_version(each, "since")
+    options = CommandOptions(since, former, unsafe_skip_determinism_check)
 
     def mark(function: Function) -> Function:
-        setattr(_mark(function, "command"), _OPTIONS, CommandOptions(since, former))
+        setattr(_mark(function, "command"), _OPTIONS, options)
         return function
 
     return mark if function is None else mark(function)

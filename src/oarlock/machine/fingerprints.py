@@ -10,6 +10,7 @@ types are not compared, so adding a field to a result type does not count as div
 from __future__ import annotations
 
 from array import array
+from collections.abc import Iterator
 from zlib import crc32
 
 import msgspec
@@ -125,12 +126,16 @@ def _unsortable(result: object, renamed: Tree | None = None) -> int:
         return crc32(type(result).__qualname__.encode())  # it cannot be returned to the caller, either
 
 
+def conflicts(ours: bytes, theirs: bytes) -> Iterator[int]:
+    """Compare two replicas' checksum sequences, and yield the positions where the outcomes differ."""
+    if ours != theirs:
+        pairs = zip(array("I", ours), array("I", theirs), strict=False)
+        yield from (place for place, pair in enumerate(pairs) if conflict(*pair))
+
+
 def first_conflict(ours: bytes, theirs: bytes) -> int | None:
-    """Compare two replicas' checksum sequences, and return the first position where the outcomes differ."""
-    if ours == theirs:
-        return None
-    pairs = zip(array("I", ours), array("I", theirs), strict=False)
-    return next((place for place, pair in enumerate(pairs) if conflict(*pair)), None)
+    """Return the first of the `conflicts`, or None."""
+    return next(conflicts(ours, theirs), None)
 
 
 def conflict(one: int, other: int) -> bool:

@@ -147,6 +147,17 @@ def _consensus(status: Status) -> Iterator[Metric]:
     )
     yield value_in_label("oarlock_state", "state", status.state)
     yield gauge("oarlock_conflicts", "Peers that belong to another history or fork.", len(status.conflicts))
+    difference = status.difference
+    yield gauge(
+        "oarlock_replicas_differ",
+        "Whether the replicas have differed in a result or a state, and have not been equal since.",
+        difference is not None and not difference.settled,
+    )
+    yield gauge(
+        "oarlock_difference_index",
+        "Log index of the latest difference between the replicas, or 0.",
+        0 if difference is None else difference.index,
+    )
     quarantined = status.quarantined
     yield gauge("oarlock_quarantines", "Sets of data in quarantine.", len(quarantined))
     yield gauge(

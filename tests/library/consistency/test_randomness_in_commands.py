@@ -1,9 +1,11 @@
-"""A member warns at its start of commands that read the clock or draw on chance, and of no others."""
+"""A class is refused if a command certainly reads the clock or draws on chance. A doubt is only a warning."""
 
 from __future__ import annotations
 
 import datetime as dt
+import logging
 import random
+import re
 import time
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
@@ -11,10 +13,11 @@ from random import choice
 from uuid import UUID, uuid4
 
 import pydantic
+import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Parts
-from oarlock.library.consistency.randomness_in_commands import randomness_warnings
+from oarlock.library.consistency.randomness_in_commands import randomness_warnings, refuse_randomness
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation
 
@@ -34,8 +37,26 @@ class Receipt(pydantic.BaseModel):
     text: str
 
 
+@dataclass(kw_only=True)
+class Ticket:
+    id: str = field(default_factory=new_id)
+    seat: str
+
+
+class Aliased(pydantic.BaseModel):
+    created_at: datetime = pydantic.Field(default_factory=datetime.now, alias="createdAt")
+
+
 class Careless(oarlock.StateMachine):
+    free: set[str]
     last: str = ""
+
+    def __init__(self) -> None:
+        self.free, self.spare = set(), {"1A", "1B"}
+
+    @property
+    def _time(self) -> int:
+        return time.time_ns()
 
     def _stamp(self) -> None:
         self.last = str(dt.date.today())
@@ -74,12 +95,44 @@ class Careless(oarlock.StateMachine):
     def by_model(self) -> str:
         return Receipt(text=str(self.last)).model_dump_json()
 
+    @oarlock.command
+    def by_factory(self, seat: str) -> Ticket:
+        return Ticket(seat=seat)
+
+    @oarlock.command
+    def by_property(self) -> int:
+        return self._time
+
+    @oarlock.command(was="second")
+    def by_command(self) -> None:
+        self.by_function()
+
+    @oarlock.command
+    def by_pop(self) -> str:
+        return self.spare.pop()
+
+    @oarlock.command
+    def by_first(self) -> str | None:
+        return next(iter(self.free), None)
+
 
 class Careful(oarlock.StateMachine):
     time: float = 0.0
+    names: set[str]
+    numbers: set[int]
+    line: list[str]
 
     def __init__(self) -> None:
         self.started = time.time()
+        self.names, self.numbers, self.line = set(), set(), []
+
+    @oarlock.command
+    def pick(self) -> tuple[str, int, str, str]:
+        return min(self.names), self.numbers.pop(), self.line.pop(), next(iter(sorted(self.names)))
+
+    @oarlock.command
+    def by_keyword(self, id: str, at: datetime) -> tuple[Ticket, Aliased]:
+        return Ticket(seat="", id=id), Aliased(createdAt=at)
 
     @oarlock.command
     def place(self, order: Order, now: datetime, seed: int) -> str:
@@ -99,6 +152,34 @@ class Careful(oarlock.StateMachine):
         return time.time() - self.started
 
 
+class Doubtful(oarlock.StateMachine):
+    seen: dict[str, float]
+
+    def __init__(self) -> None:
+        self.seen = {}
+
+    @oarlock.command
+    def by_name(self, name: str) -> float | None:
+        return self.seen.get(name)
+
+    @oarlock.command
+    def measured(self) -> None:
+        logging.debug("%s %s", time.perf_counter(), time.monotonic_ns())
+
+    @oarlock.command
+    def seeded(self, seed: int) -> float:
+        random.seed(seed)
+        return random.random()
+
+    @oarlock.command
+    def named(self, clock: str) -> bool:
+        return clock == repr(time.time_ns)
+
+    @oarlock.query
+    def get(self, name: str) -> float:
+        return time.time() - self.seen[name]
+
+
 class Shop(Parts):
     def __init__(self) -> None:
         self.orders = Dict[str, int]()
@@ -108,9 +189,31 @@ class Shop(Parts):
         self.orders[new_id()] = 1
 
 
-def test_each_way_to_a_source_is_found() -> None:
-    found = [each.split(" at ")[0].split()[2::2] for each in randomness_warnings(MachineAdapter(Careless()))]
-    assert dict(found) == {
+class Mall(Parts):
+    def __init__(self) -> None:
+        self.shop = Shop()
+
+
+class ExemptShop(Shop):
+    @oarlock.command(unsafe_skip_determinism_check=True)
+    def place(self) -> None:
+        self.orders[new_id()] = 1
+
+
+class HalfExemptShop(ExemptShop):
+    @oarlock.command
+    def reorder(self) -> None:
+        self.orders[new_id()] = 2
+
+
+def refused_commands(machine: oarlock.StateMachine) -> dict[str, str]:
+    with pytest.raises(oarlock.UsageError, match=r"unsafe_skip_determinism_check=True") as caught:
+        oarlock.Replica(machine, name="a", data_dir=None, initial_cluster={"a": f"http://{HOST}:1"})
+    return dict(re.findall(r"the command (\S+) uses (.*?) at ", str(caught.value)))
+
+
+def test_each_certain_way_to_a_source_is_refused() -> None:
+    assert refused_commands(Careless()) == {
         "direct": "datetime.datetime.now()",
         "by_function": "uuid.uuid4()",
         "by_method": "datetime.date.today()",
@@ -119,17 +222,47 @@ def test_each_way_to_a_source_is_found() -> None:
         "by_module": "time.time()",
         "by_default": "uuid.uuid4()",
         "by_model": "datetime.datetime.now()",
+        "by_factory": "uuid.uuid4()",
+        "by_property": "time.time_ns()",
+        "by_command": "uuid.uuid4()",
+        "by_pop": "the order of the set spare",
+        "by_first": "the order of the set free",
     }
+
+
+def test_the_refusal_names_the_part_and_the_line() -> None:
+    line = new_id.__code__.co_firstlineno + 1
+    with pytest.raises(oarlock.UsageError) as caught:
+        refuse_randomness(MachineAdapter(Mall()))
+    assert f"the command shop.place uses uuid.uuid4() at {__file__}:{line}. " in str(caught.value)
+
+
+def test_an_exemption_only_covers_its_own_command() -> None:
+    assert refused_commands(HalfExemptShop()) == {"reorder": "uuid.uuid4()"}
 
 
 def test_what_only_looks_like_a_source_or_runs_in_no_command_is_not_reported() -> None:
     assert randomness_warnings(MachineAdapter(Careful())) == []
 
 
-async def test_a_single_member_warns_at_its_start(caplog) -> None:
+async def warnings_at_the_start(machine: oarlock.StateMachine, caplog) -> set[tuple[str, str]]:
     ports = PortReservation()
     peers = {"a": f"http://{HOST}:{ports.take()}"}
-    async with oarlock.Replica(Shop(), name="a", data_dir=None, initial_cluster=peers):
+    async with oarlock.Replica(machine, name="a", data_dir=None, initial_cluster=peers):
         ports.close()
-    line = new_id.__code__.co_firstlineno + 1
-    assert caplog.text.count(f"the command place uses uuid.uuid4() at {__file__}:{line}, ") == 1
+    return set(re.findall(r"the command (\S+) (?:may use|uses) (.*?) at ", caplog.text))
+
+
+async def test_a_doubt_is_only_a_warning(caplog) -> None:
+    assert await warnings_at_the_start(Doubtful(), caplog) == {
+        ("by_name", "time.time()"),
+        ("measured", "time.perf_counter()"),
+        ("measured", "time.monotonic_ns()"),
+        ("seeded", "random.seed()"),
+        ("seeded", "random.random()"),
+        ("named", "time.time_ns()"),
+    }
+
+
+async def test_an_exempt_command_starts_without_a_warning(caplog) -> None:
+    assert not await warnings_at_the_start(ExemptShop(), caplog)

@@ -147,6 +147,22 @@ def test_only_a_quorum_stands_in_for_the_sources_of_a_verdict(
     assert rules.repair_sources(Configuration(voters=(1, 2, 3, 4, 5)), [2], usable, running) == sources
 
 
+@pytest.mark.parametrize(
+    ("third", "is_lasting"),
+    [
+        (StateChecksums(9, {}), True),
+        (None, False),
+        (StateChecksums(9, {}, sources=7), False),
+        (StateChecksums(9, {}, deployed=Deployed(0, is_unsettled=True, may_differ=True)), False),
+    ],
+)
+def test_a_dispute_only_lasts_if_all_voters_have_reported_and_none_is_being_deployed(
+    third: StateChecksums | None, is_lasting: bool
+) -> None:
+    latest = {1: StateChecksums(9, {}), 2: StateChecksums(9, {})} | ({} if third is None else {3: third})
+    assert rules.is_lasting_dispute(THREE, {each: {} for each in latest}, latest) is is_lasting
+
+
 def test_checksums_with_caches_count_only_while_a_difference_is_open() -> None:
     def difference(settled: bool) -> Difference:
         return Difference(command="", index=1, state=False, members=(), wrong=True, settled=settled)

@@ -1,7 +1,8 @@
-"""Finds the commands that visibly read the clock or use randomness.
+"""Finds the commands that visibly read the clock, use randomness, or pick from a set of strings.
 
-Members notice that only when their results differ, which a single member never does. Unlike
-`oarlock.machine.analysis.randomness`, this search stays quiet in doubt, because its findings are warnings.
+Members notice that only when their results differ, which a single member never does, and which is too late
+for the caller. What is certain is refused. What only a name suggests is a warning. Unlike
+`oarlock.machine.analysis.randomness`, this search stays quiet about everything else.
 """
 
 from __future__ import annotations
@@ -11,99 +12,99 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
-from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
+from types import FunctionType
 from typing import Any
 
+from oarlock.errors import UsageError
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.analysis.contents import Program, globals_of, package_of
-from oarlock.machine.analysis.randomness import is_source_name
-from oarlock.machine.analysis.reach import Reach, default_factories
-from oarlock.machine.analysis.uses import called_as, classes_called_in, codes_in, names_in, paths_in
-from oarlock.machine.encoding.records import Record, Style, style_of
+from oarlock.machine.analysis.contents import Program
+from oarlock.machine.analysis.reach import Reach
+from oarlock.machine.analysis.sources import Source, sources_from
+from oarlock.machine.analysis.uses import called_as, codes_in, names_in
+from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.commands import BoundCommand
+from oarlock.machine.declare import options_of
 
 _log = logging.getLogger("oarlock.library")
 
+HOW_TO_EXEMPT = "@oarlock.command(unsafe_skip_determinism_check=True)"
+_ADVICE = (
+    "Pass times and random values to a command as arguments, measure durations with oarlock.now(), and take "
+    "the `min` of a set"
+)
 
-def randomness_warnings(adapter: MachineAdapter) -> list[str]:
-    """Return a warning for each place where a command, or a function that it calls, uses such a source."""
-    commands = adapter.commands.by_name
-    classes = [type(each) for each in (adapter.backend.machine, *adapter.parts)]
-    classes += [*adapter.backend.classes(), *(cls for each in commands.values() for cls in each.spec.classes)]
-    program = Program(classes)
-    functions = Reach(program, [*(each.method for each in commands.values()), *classes]).functions
-    sources = {function: list(_sources_in(function, program)) for function in functions}
-    if not any(sources.values()):
-        return []
+
+def refuse_randomness(adapter: MachineAdapter) -> None:
+    """Raise `UsageError` if a command on objects certainly uses a source, and is not exempt."""
+    if not isinstance(adapter.backend, ObjectBackend):
+        return
+    program, found = Program(_classes_of(adapter)), []
+    for command in _commands_of(adapter, with_exempt=False):
+        with suppress(Exception):  # Looking at a program can run any of its code, and only proof counts.
+            if certain := [each for each in _sources_of(command, program) if each.is_certain]:
+                found.append(f"the command {command.name} uses {certain[0].text}")
+    if found:
+        raise UsageError(
+            f"{adapter.commands.label} is not deterministic, so its members would give different answers: "
+            f"{'; '.join(found)}. {_ADVICE}. If neither the state nor the result depends on that value, or "
+            f"if the command has to stay as it is to open stored data, declare it with {HOW_TO_EXEMPT}"
+        )
+
+
+def randomness_warnings(adapter: MachineAdapter, *, with_exempt: bool = True) -> list[str]:
+    """Return a warning for each place where a command, or a function that it may call, uses a source."""
+    classes = _classes_of(adapter)
+    program, commands = Program(classes), _commands_of(adapter, with_exempt=with_exempt)
+    functions = Reach(program, [*(each.method for each in commands), *classes]).functions
     by_name: defaultdict[str, list[FunctionType]] = defaultdict(list)
     for function in functions:
         by_name[called_as(function)].append(function)
+    sources = {function: sources_from(function, program) for function in functions}
     warnings: dict[str, str] = {}
-    for name, command in commands.items():
-        method = inspect.unwrap(getattr(command.method, "__func__", command.method))
-        for function in _called_by(method, by_name) if method in sources else ():
-            for source in sources[function]:
-                warnings.setdefault(
-                    source,
-                    f"the command {name} uses {source}, which gives a different value on each member and "
-                    "after each restart. If the state or the result depends on that value, pass it to the "
-                    "command as an argument, or measure durations with oarlock.now()",
-                )
+    for command in commands:
+        if (method := _function_of(command)) not in sources:
+            continue
+        named = (source for function in _called_by(method, by_name) for source in sources[function])
+        for source in (*_sources_of(command, program), *named):
+            warnings.setdefault(
+                source.text,
+                f"the command {command.name} {'uses' if source.is_certain else 'may use'} {source.text}, "
+                f"which gives a different value on each member and after each restart. {_ADVICE}",
+            )
     return list(warnings.values())
 
 
-def _called_by(method: FunctionType, by_name: dict[str, list[FunctionType]]) -> list[FunctionType]:
-    """Return a method, and the functions that it names, directly or through others."""
+def _classes_of(adapter: MachineAdapter) -> list[type]:
+    machines = [type(each) for each in (adapter.backend.machine, *adapter.parts)]
+    passed = (cls for each in adapter.commands.by_name.values() for cls in each.spec.classes)
+    return [*machines, *adapter.backend.classes(), *passed]
+
+
+def _commands_of(adapter: MachineAdapter, *, with_exempt: bool) -> list[BoundCommand]:
+    """Return each command once, although a renamed one has several entries in the table."""
+    commands = {each.name: each for each in adapter.commands.by_name.values()}
+    return [each for each in commands.values() if with_exempt or not options_of(each.method).is_exempt]
+
+
+def _function_of(command: BoundCommand) -> Any:
+    return inspect.unwrap(getattr(command.method, "__func__", command.method))
+
+
+def _sources_of(command: BoundCommand, program: Program) -> list[Source]:
+    return sources_from(_function_of(command), program, getattr(command.method, "__self__", None))
+
+
+def _called_by(method: FunctionType, by_name: dict[str, list[FunctionType]]) -> Iterator[FunctionType]:
+    """Yield a method, and the functions that it names, directly or through others."""
     found = [method]
     for function in found:
+        yield function
         names = {name for code in codes_in(function.__code__) for name in names_in(code)}
         found += [each for name in sorted(names) for each in by_name.get(name, ()) if each not in found]
-    return found
-
-
-def _sources_in(function: FunctionType, program: Program) -> Iterator[str]:
-    for path, line in [*paths_in(function, _path_of), *_default_paths_in(function)]:
-        module = package_of(path)
-        if is_source_name(path) and module != "oarlock" and not program.has(module):
-            yield f"{path}() at {function.__code__.co_filename}:{line}"
-
-
-def _default_paths_in(function: FunctionType) -> Iterator[tuple[str, int | None]]:
-    """Like `paths_in`, for the default factories that surely run when the function builds a record."""
-    for code in codes_in(function.__code__):
-        keywords = {name for each in code.co_consts if type(each) is tuple for name in each}
-        for cls, arguments, line in classes_called_in(code, function.__globals__):
-            for factory in _factories_used(cls, arguments, keywords):
-                inner = paths_in(factory, _path_of) if _path_of(factory).endswith("<lambda>") else ()
-                for path in [_path_of(factory), *(path for path, _ in inner)]:
-                    yield path, line
-
-
-def _factories_used(cls: Any, arguments: int, keywords: set[str]) -> list[Any]:
-    """Return the default factories of the fields that a call with so many arguments cannot have given."""
-    factories = dict(default_factories(cls))
-    if not factories or (style := style_of(cls)) is None:
-        return []
-    try:
-        fields = Record(cls, style).fields[0 if style is Style.MODEL else arguments :]
-    except (TypeError, NameError):  # The class is no valid record.
-        return []
-    return [factories[each.name] for each in fields if each.name in factories.keys() - keywords]
-
-
-def _path_of(value: Any) -> str:
-    """Return the full name of a module, a class or a function. Any other object may be a lazy proxy."""
-    cls = type(value)
-    if issubclass(cls, ModuleType):
-        return str(globals_of(value).get("__name__", ""))
-    if cls is not type and cls not in (FunctionType, BuiltinFunctionType, MethodType):
-        return ""
-    owner = getattr(value, "__self__", None)
-    place = _path_of(owner) if type(owner) is type else value.__module__ or type(owner).__module__
-    return f"{place}.{value.__name__}"
 
 
 def warn_of_randomness(adapter: MachineAdapter) -> None:
-    """Log the `randomness_warnings` of a class."""
+    """Log the `randomness_warnings` of the commands that are not exempt."""
     with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
-        for warning in randomness_warnings(adapter):
-            _log.warning("%s", warning)
+        for warning in randomness_warnings(adapter, with_exempt=False):
+            _log.warning("%s. If that value is harmless, declare the command with %s", warning, HOW_TO_EXEMPT)

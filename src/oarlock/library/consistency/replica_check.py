@@ -9,7 +9,7 @@ Each member reaches its own verdict, by the rules in `oarlock.library.consistenc
 member's state checksum differs from the majority's, the member fetches the majority's state
 (`oarlock.library.consistency.repair`). If one of a member's results differs from the majority's, queries on
 that member wait until its state is verified. If no checksum has a majority, all members report the mismatch
-and continue.
+and continue, but refuse a command that is to blame (`oarlock.library.consistency.blame`).
 
 Members may run different code. They compare the attributes that both have
 (`oarlock.machine.snapshots.state_sums`). A deployment that adds an attribute or changes a command leaves no
@@ -33,6 +33,7 @@ import msgspec
 from oarlock.host.clock import monotonic
 from oarlock.host.pauses import activity
 from oarlock.library.consistency import replica_rules as rules
+from oarlock.library.consistency.blame import Blame
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.checksum_messages import (
     ChecksumRequest,
@@ -148,6 +149,7 @@ class ReplicaCheck:
         self._checked = machine
         self._machine = machine.adapter
         self._repair = repair
+        self._blame = Blame(machine.adapter)
         self._clock = asyncio.get_running_loop().time
         self.trusted = trusted
         self._holding = holding
@@ -320,6 +322,7 @@ class ReplicaCheck:
             for each, messages in self._results.items()
             if each in configuration.ids and not self._peers.is_renumbered(each)
         }
+        self._blame.note_results(self._results)
         found = rules.judge_results(configuration, runtime.node_id, own, self._results, self._compared)
         if found is None:
             return
@@ -529,6 +532,7 @@ class ReplicaCheck:
         found = rules.judge_state(configuration, own, stated, expects_more=expects_more)
         if found.differing:
             self._compare_results(waiting=False)  # A result that differs names the command at fault.
+            self._blame.note_different_states(index)
         if found.mismatch is not None:
             self._report(self._commands_since_equal(index), index, found.mismatch, keys=found.differing)
         if found.verdict is Verdict.WRONG:
@@ -542,13 +546,15 @@ class ReplicaCheck:
                 self._note_equal(index, stated)
 
     def _settle_dispute(self, stated: Mapping[NodeId, ParsedSums], differing: Sequence[SumKey]) -> None:
-        """Adopt a peer's state, or prepare to offer this one, if a deployment has left no majority."""
+        """Without a majority, settle on one state after a deployment, or else refuse the command at fault."""
         configuration, own = self._runtime.configuration, self._runtime.node_id
         latest = {each: self._latest_of[each] for each in stated}
         if (eldest := self._member_to_adopt_from(stated, differing, latest)) is not None:
             self._replace_from([eldest], adopts=True)
         elif not self._sources and rules.has_final_state(configuration, own, stated, differing, latest):
             self._note_final()
+        elif not self._sources and rules.is_lasting_dispute(configuration, stated, latest):
+            self._blame.refuse_cause()
 
     def _member_to_adopt_from(
         self,
@@ -589,6 +595,7 @@ class ReplicaCheck:
         runtime = self._runtime
         if not self._awaits_others(stated):
             self._equal_at = max(self._equal_at, index)
+            self._blame.note_equal_states(index)
         if {*runtime.others} <= stated.keys():
             self._unanimous_at = max(self._unanimous_at, index)
             if len({self._latest_of[each].sources for each in stated}) == 1:

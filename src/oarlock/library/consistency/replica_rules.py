@@ -188,6 +188,16 @@ def _is_covered(configuration: Configuration, member: NodeId, stated: Mapping[No
     return bool(agreed_value(configuration, {each: covers(sums) for each, sums in stated.items()}))
 
 
+def is_lasting_dispute(
+    configuration: Configuration, stated: Mapping[NodeId, ParsedSums], latest: Mapping[NodeId, StateChecksums]
+) -> bool:
+    """Whether neither a voter that has yet to report, nor the end of a deployment, can settle a dispute."""
+    if not stated.keys() >= set(configuration.voters):
+        return False
+    is_deploying = any(latest[each].deployed.is_unsettled for each in stated)
+    return not is_deploying and len({latest[each].sources for each in stated}) == 1
+
+
 # ---- Repairs
 
 

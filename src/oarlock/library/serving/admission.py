@@ -82,6 +82,7 @@ class Admission:
         self._awaited_in_vain: object = None
         """What the members had announced when a command last waited for an upgrade that did not come."""
         self._runtime.pace.on_slice = self._after_slice
+        self._refused = commands.refused
         self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
         self._takes_records = any(each.spec.takes_records for each in commands.by_name.values())
         self._may_refuse = self._versioned or self._takes_records or commands.original_parts is not None
@@ -89,7 +90,8 @@ class Admission:
     def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""
         is_clear = self.is_open and self._peers.uniform and not self._lines and self._reads.router is None
-        if is_clear and self._runtime.has_room() and not (self._may_refuse and self._needs_check(data)):
+        needs_check = self._refused or (self._may_refuse and self._needs_check(data))
+        if is_clear and self._runtime.has_room() and not needs_check:
             # Such a command neither waits nor comes back, and a ticket would be much of its cost.
             future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
             self._proposer.start_local(data, MethodType(settle, future), timeout)
@@ -183,6 +185,11 @@ class Admission:
         """Return a command's log entry, decoded and encoded, or give the ticket a prerequisite."""
         machine, call, entry = self._machine, ticket.call, ticket.data
         build = machine.extensions.tenure.build
+        # The first attempt of a retry may be in the log, and its caller must not be told otherwise.
+        if call.name in self._refused and not (
+            ticket.is_retry or machine.has_outcome(call.session, call.serial)
+        ):
+            raise UsageError(self._refused[call.name])
         try:
             if ticket.decode is None or self._needs_check(entry):
                 entry = machine.commands.admit_decoded(call, entry, machine.version, ticket.is_checked)

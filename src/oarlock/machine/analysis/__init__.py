@@ -1,7 +1,8 @@
 """Analyzes a program without running it: which code a method reaches, and what that code does.
 
 `reach` finds the functions that a state machine can call, `uses` reads their bytecode, and `contents` looks
-into the values that they refer to. `randomness` finds what `__init__` computes anew each time.
+into the values that they refer to. `randomness` finds what `__init__` computes anew each time, and `sources`
+what makes a command differ between members.
 
 Snapshots use this to tell state from settings, and the library to find commands that are not deterministic.
 """

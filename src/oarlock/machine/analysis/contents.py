@@ -56,6 +56,11 @@ def globals_of(module: Any) -> dict[str, Any]:
     return namespace
 
 
+def loaded_module(name: str) -> Any:
+    """Return a module if the program has imported it, or None."""
+    return sys.modules.get(name)
+
+
 def file_of(module: str) -> str:
     """Return the file of a loaded module, or ""."""
     return str(globals_of(sys.modules.get(module)).get("__file__") or "")

@@ -13,7 +13,7 @@ import builtins
 import dis
 import enum
 from collections import Counter, OrderedDict, deque
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from types import CodeType, FunctionType, ModuleType, TracebackType
@@ -89,10 +89,13 @@ def names_in(code: CodeType) -> set[str]:
 def passed_attributes(code: CodeType) -> set[str]:
     """Return the attributes that a function loads but never calls, such as `add` in `submit(Counter.add)`."""
     steps = steps_of(code)
-    calls = {_start_of(step) for step in steps if step.opname.startswith("CALL")}
-    loads = [step for step in steps if step.opname in _ATTRIBUTE_LOADS]
-    # In the source, a call begins where its function begins.
+    calls, loads = _starts_of_calls(steps), [step for step in steps if step.opname in _ATTRIBUTE_LOADS]
     return {step.argval for step in loads} - {step.argval for step in loads if _start_of(step) in calls}
+
+
+def _starts_of_calls(steps: Iterable[dis.Instruction]) -> set[tuple[int | None, int | None] | None]:
+    """Return where the calls begin in the source, which is where their functions begin."""
+    return {_start_of(step) for step in steps if step.opname.startswith("CALL")}
 
 
 def _start_of(step: dis.Instruction) -> tuple[int | None, int | None] | None:
@@ -137,27 +140,44 @@ def called_as(function: FunctionType) -> str:
     return path[-2] if path[-1] in CONSTRUCTORS and len(path) > 1 else path[-1]
 
 
-def paths_in(function: FunctionType, path_of: Callable[[Any], str]) -> Iterator[tuple[str, int | None]]:
-    """Yield the full names that a function uses, such as `datetime.datetime.now`, each with its line.
+class Reference(NamedTuple):
+    """A full name that a function uses, such as `datetime.datetime.now`."""
+
+    path: str
+    line: int | None
+    is_called: bool
+    takes_first: bool
+    """Whether the value is the argument of `next(iter(…))`."""
+
+
+def references_in(
+    function: FunctionType, path_of: Callable[[Any], str], parameters: Mapping[str, str]
+) -> Iterator[Reference]:
+    """Yield the full names that a function uses.
 
     Args:
         path_of: Returns the full name of a variable's value, or "".
+        parameters: The full names of those parameters whose values are known.
     """
-    variables = {}
+    variables = dict(parameters)
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # It is not assigned yet.
             variables[name] = path_of(cell.cell_contents)
     for code in codes_in(function.__code__):
-        path, module, line = "", "", None
-        for step in steps_of(code):
+        path, module, start, steps = "", "", 0, steps_of(code)
+        calls = _starts_of_calls(steps)
+        for number, step in enumerate(steps):
             if path and step.opname in _ATTRIBUTE_LOADS:
                 path += f".{step.argval}"
                 continue
             if step.opname in ("STORE_FAST", "STORE_DEREF"):
                 variables[step.argval] = path  # which is empty, except after an import or for an alias
             elif path:
-                yield path, line
-            path, line = "", _line_of(step)
+                takes_first = step.opname in _CALLS and _follows_next_of_iter(_Place(steps, start))
+                yield Reference(
+                    path, _line_of(steps[start]), _start_of(steps[number - 1]) in calls, takes_first
+                )
+            path, start = "", number
             if step.opname == "LOAD_GLOBAL":
                 path = path_of(function.__globals__.get(step.argval))
             elif step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
@@ -168,24 +188,36 @@ def paths_in(function: FunctionType, path_of: Callable[[Any], str]) -> Iterator[
                 path = f"{module}.{step.argval}"
 
 
-def classes_called_in(code: CodeType, scope: dict[str, Any]) -> Iterator[tuple[Any, int, int | None]]:
-    """Yield each global class that a function calls, with the number of arguments and the line."""
+def _follows_next_of_iter(place: _Place) -> bool:
+    earlier = [(each.opname, each.argval) for each in (place.moved(-2).step, place.moved(-1).step)]
+    return earlier == [("LOAD_GLOBAL", "next"), ("LOAD_GLOBAL", "iter")]
+
+
+def classes_called_in(
+    code: CodeType, scope: dict[str, Any]
+) -> Iterator[tuple[Any, int, tuple[str, ...], int | None]]:
+    """Yield each global class that a function calls, with its positional count, its keywords and the line."""
     for number, step in enumerate(steps := steps_of(code)):
         cls = scope.get(step.argval) if step.opname == "LOAD_GLOBAL" else None
         if issubclass(type(cls), type) and (call := _call_of(steps[number:])) is not None:
-            yield cls, call.arg or 0, _line_of(step)
+            keywords = _keywords_of(call, code)
+            yield cls, (call.arg or 0) - len(keywords), keywords, _line_of(step)
 
 
 def _call_of(steps: list[dis.Instruction]) -> dis.Instruction | None:
     """Return the instruction that calls what the first one loads, without `*` or `**`."""
-
-    def start_of(step: dis.Instruction) -> tuple[int | None, int | None] | None:
-        return step.positions and (step.positions.lineno, step.positions.col_offset)
-
     for step in steps[1:]:
-        if start_of(step) == start_of(steps[0]) and step.opname.startswith(("CALL", *_ATTRIBUTE_LOADS)):
+        if _start_of(step) == _start_of(steps[0]) and step.opname.startswith(("CALL", *_ATTRIBUTE_LOADS)):
             return step if step.opname in ("CALL", "CALL_KW") else None
     return None
+
+
+def _keywords_of(call: dis.Instruction, code: CodeType) -> tuple[str, ...]:
+    """Return the names of a call's keyword arguments, which are in the instruction before the call."""
+    earlier = (each for each in dis.get_instructions(code) if each.offset < call.offset)
+    *_, last = (each for each in earlier if each.opname not in ("PRECALL", "EXTENDED_ARG"))
+    has_names = last.opname == "KW_NAMES" or call.opname == "CALL_KW"
+    return tuple(code.co_consts[last.arg or 0]) if has_names else ()
 
 
 def _line_of(step: dis.Instruction) -> int | None:

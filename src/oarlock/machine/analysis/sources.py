@@ -1,0 +1,187 @@
+"""Finds what a function uses that differs between members: the clock, randomness, and the order of a set.
+
+A class is refused for what is found here. So unlike `Reach`, this search only follows a call whose target
+it knows: that of a method of `self`, of a global function, or of a default factory.
+"""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from collections.abc import Iterator, Sequence
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple
+
+from oarlock.machine.analysis.contents import Program, globals_of, loaded_module, package_of
+from oarlock.machine.analysis.randomness import is_source_name
+from oarlock.machine.analysis.reach import default_factories
+from oarlock.machine.analysis.uses import Reference, classes_called_in, codes_in, references_in
+from oarlock.machine.annotations import attribute_hints
+from oarlock.machine.direct_calls import original_function
+from oarlock.machine.encoding.records import Record, style_of
+
+_SELF = "<self>"
+"""The root of the paths that begin with the first parameter of a method."""
+_WALL_CLOCK = ("time.time", "time.time_ns", "time.clock_gettime", "time.clock_gettime_ns")
+_SEEDING = ("random.seed", "random.setstate")
+
+
+class Source(NamedTuple):
+    """A place where a function uses a value that differs between members."""
+
+    what: str
+    """Such as "uuid.uuid4()"."""
+    place: str
+    is_certain: bool
+    """False if the value may be harmless, or if the function only names the source without calling it."""
+
+    @property
+    def text(self) -> str:
+        return f"{self.what} at {self.place}"
+
+
+class _Callee(NamedTuple):
+    function: Any
+    is_method: bool = False
+    """Whether its first parameter is the state machine."""
+
+
+def sources_from(function: Any, program: Program, machine: Any = None) -> list[Source]:
+    """Return the sources in a function of the application, and in those that it plainly calls.
+
+    Args:
+        machine: The state machine, if the function is one of its methods.
+    """
+    sources: list[Source] = []
+    callees = [*_callees_behind(function, program, is_method=machine is not None)]
+    for callee in callees:
+        for found in _findings_in(callee, program, machine):
+            if isinstance(found, Source):
+                sources.append(found)
+            elif found not in callees:
+                callees.append(found)
+    is_seeded = any(each.what.removesuffix("()") in _SEEDING for each in sources)
+    return [
+        each._replace(is_certain=False) if is_seeded and package_of(each.what) == "random" else each
+        for each in sources
+    ]
+
+
+def _findings_in(callee: _Callee, program: Program, machine: Any) -> Iterator[Source | _Callee]:
+    function, code = callee.function, callee.function.__code__
+    values: dict[str, Any] = {_SELF: machine}
+
+    def path_of(value: Any) -> str:
+        values[path := _path_of(value)] = value
+        return path
+
+    own = {code.co_varnames[0]: _SELF} if callee.is_method and code.co_argcount else {}
+    for reference in references_in(function, path_of, own):
+        path, place = reference.path, f"{code.co_filename}:{reference.line}"
+        if name := _set_picked_from(reference, machine):
+            yield Source(f"the order of the set {name}", place, is_certain=True)
+        elif _is_source(path, program):
+            yield Source(f"{path}()", place, reference.is_called and _is_harmful(path))
+        elif reference.is_called or type(_value_at(path, values)) is property:
+            is_own = path.rpartition(".")[0] == _SELF
+            yield from _callees_behind(_value_at(path, values), program, is_method=is_own)
+    for factory, line in _factories_called_by(function):
+        if _is_source(path := _path_of(factory), program):
+            yield Source(f"{path}()", f"{code.co_filename}:{line}", _is_harmful(path))
+        else:
+            yield from _callees_behind(factory, program, is_method=False)
+
+
+def _is_source(path: str, program: Program) -> bool:
+    module = package_of(path)
+    return is_source_name(path) and module not in ("oarlock", _SELF) and not program.has(module)
+
+
+def _is_harmful(path: str) -> bool:
+    """Whether a source is for more than measuring how long a command takes, or than a scratch file."""
+    return path in _WALL_CLOCK or package_of(path) not in ("time", "tempfile")
+
+
+def _callees_behind(value: Any, program: Program, *, is_method: bool) -> Iterator[_Callee]:
+    """Yield the function of the application that runs if a value is called, or a property is read."""
+    value = original_function(value)
+    if type(value) is property:
+        value = value.fget if is_method else None
+    elif type(value) in (staticmethod, classmethod):
+        value, is_method = value.__func__, is_method and type(value) is classmethod
+    if type(value) is FunctionType:
+        value = inspect.unwrap(value)
+    if type(value) is FunctionType and program.has(value.__globals__.get("__name__", value.__module__)):
+        yield _Callee(value, is_method)
+
+
+def _path_of(value: Any) -> str:
+    """Return the full name of a module, a class or a function. Any other object may be a lazy proxy."""
+    cls = type(value)
+    if issubclass(cls, ModuleType):
+        return str(globals_of(value).get("__name__", ""))
+    if cls is not type and cls not in (FunctionType, BuiltinFunctionType, MethodType):
+        return ""
+    owner = getattr(value, "__self__", None)
+    place = _path_of(owner) if type(owner) is type else value.__module__ or type(owner).__module__
+    return f"{place}.{value.__name__}"
+
+
+def _value_at(path: str, known: dict[str, Any]) -> Any:
+    """Return what a path names in a module or a class, or None. The value of an attribute may change."""
+    if path in known or "." not in path:
+        return known.get(path, loaded_module(path))
+    owner_path, _, name = path.rpartition(".")
+    owner = known.get(owner_path, loaded_module(owner_path))
+    if owner_path == _SELF:
+        owner = None if name in vars(owner) else type(owner)
+    if issubclass(type(owner), ModuleType):
+        return globals_of(owner).get(name)
+    return inspect.getattr_static(owner, name, None) if issubclass(type(owner), type) else None
+
+
+# ---- Sets
+
+
+def _set_picked_from(reference: Reference, machine: Any) -> str:
+    """Return the set of strings in `self.free.pop()` or `next(iter(self.free))`, or ""."""
+    root, *names = reference.path.split(".")
+    if root != _SELF or not names:
+        return ""
+    picks = reference.is_called if names[1:] == ["pop"] else len(names) == 1 and reference.takes_first
+    value = vars(machine).get(names[0])
+    if not (picks and type(value) in (set, frozenset)):
+        return ""
+    has_strings = any(type(each) in (str, bytes) for each in value or ())
+    return names[0] if has_strings or _names_strings(attribute_hints(type(machine)).get(names[0])) else ""
+
+
+def _names_strings(hint: Any) -> bool:
+    """Whether an annotation has a type whose hashes differ from one process to the next."""
+    return hint is str or hint is bytes or any(map(_names_strings, typing.get_args(hint)))
+
+
+# ---- Defaults
+
+
+def _factories_called_by(function: FunctionType) -> Iterator[tuple[Any, int | None]]:
+    """Yield the default factories that surely run when a function builds a record, each with its line."""
+    for code in codes_in(function.__code__):
+        for cls, positional, keywords, line in classes_called_in(code, function.__globals__):
+            for factory in _factories_used(cls, positional, keywords):
+                yield factory, line
+
+
+def _factories_used(cls: Any, positional: int, keywords: Sequence[str]) -> list[Any]:
+    """Return the default factories of the fields that a call leaves out."""
+    factories = dict(default_factories(cls))
+    if not factories or (style := style_of(cls)) is None:
+        return []
+    try:
+        fields = Record(cls, style).names
+        given = inspect.signature(cls).bind_partial(*range(positional), **dict.fromkeys(keywords)).arguments
+    except (TypeError, ValueError, NameError):  # The class is no valid record, or the call does not fit.
+        return []
+    if not fields.issuperset(given):  # An alias may stand for any field.
+        return []
+    return [factory for name, factory in factories.items() if name not in given]

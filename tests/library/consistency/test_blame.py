@@ -1,0 +1,118 @@
+"""Members refuse a command that has left their states without a majority, and in doubt refuse none."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack, closing
+
+import pytest
+
+import oarlock
+from oarlock.library.consistency import replica_check
+from oarlock.library.consistency.blame import Blame
+from oarlock.library.consistency.checksum_messages import ResultChecksums
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import encode_call
+from oarlock.monitoring.metrics import member_metrics
+from oarlock.raft import NodeId
+from oarlock.server.processes import HOST, PortReservation
+from tests.polling import until, until_started
+
+
+class Tickets(oarlock.StateMachine, caches=["host"]):
+    """Depends on its host in a way that no search of the code finds."""
+
+    codes: list[str]
+
+    def __init__(self, host: str) -> None:
+        self.codes, self.host = [], host
+
+    @oarlock.command
+    def buy(self) -> str:
+        self.codes.append(self.host)
+        return self.host
+
+    @oarlock.command(unsafe_skip_determinism_check=True)
+    def reserve(self) -> None:
+        self.codes.append(self.host)
+
+    @oarlock.command
+    def give_away(self) -> None:
+        self.codes.append(self.host)
+
+    @oarlock.command
+    def where(self) -> str:
+        return self.host
+
+    @oarlock.command
+    def count(self) -> int:
+        return len(self.codes)
+
+
+def refused_after(history: str) -> list[str]:
+    """Run commands on two members. "=" and "!" are comparisons that find equal and different states."""
+    own, other = MachineAdapter(Tickets("a")), MachineAdapter(Tickets("b"))
+    blame = Blame(own)
+    for step in history.split():
+        index = own.applied_index
+        if step == "=":
+            blame.note_equal_states(index)
+        elif step == "!":
+            blame.note_different_states(index)
+        else:
+            index += 1
+            for each in (own, other):
+                each.apply([Command(index, 1, encode_call(getattr(Tickets, step), (), {}))], index)
+            sums = other.fingerprints.between(index, index) or b""
+            blame.note_results({NodeId(2): [ResultChecksums(index, sums)]})
+    blame.refuse_cause()
+    return list(own.commands.refused)
+
+
+@pytest.mark.parametrize(
+    ("history", "refused"),
+    [
+        ("count buy where !", ["buy"]),
+        ("where = where buy !", ["buy"]),
+        ("buy ! = buy !", ["buy"]),
+        ("reserve ! = buy !", ["buy"]),
+        ("give_away !", []),
+        ("give_away ! where !", []),
+        ("where = where give_away !", []),
+        ("reserve where !", []),
+    ],
+)
+def test_only_a_command_whose_results_show_the_cause_is_blamed(history: str, refused: list[str]) -> None:
+    assert refused_after(history) == refused
+
+
+@pytest.mark.slow
+async def test_new_calls_are_refused_before_they_are_logged_but_a_retry_gets_its_result(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    for name in ("INTERVAL", "STATE_INTERVAL", "_STATE_SHARE"):
+        monkeypatch.setattr(replica_check, name, 0.05)
+    with closing(PortReservation()) as ports:
+        peers = {name: f"http://{HOST}:{ports.take()}" for name in "abc"}
+        async with AsyncExitStack() as stack:
+            replicas = [
+                oarlock.Replica(Tickets(name), name=name, data_dir=None, initial_cluster=peers)
+                for name in peers
+            ]
+            await asyncio.gather(*map(stack.enter_async_context, replicas))
+            await until_started(replicas)
+            session = await replicas[0].session()
+            assert await session.submit(Tickets.buy) == "a"
+            await until(lambda: caplog.text.count("the command buy is refused") == 3)
+            for caller in (*replicas, await replicas[1].session()):
+                with pytest.raises(oarlock.UsageError, match="unsafe_skip_determinism_check=True"):
+                    await caller.submit(Tickets.buy)
+            retry = replicas[0].resume_session(session.id, 1)
+            assert await retry.submit(Tickets.buy) == "a"
+            assert [await each.submit(Tickets.count) for each in replicas] == [1, 1, 1]
+            assert all(each.health() for each in replicas)
+            status = replicas[0].status()
+            gauges = {each.name: each.samples[0].value for each in member_metrics(status) if each.samples}
+            assert gauges["oarlock_replicas_differ"] == 1
+            assert gauges["oarlock_difference_index"] == status.difference.index
