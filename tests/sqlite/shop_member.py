@@ -39,6 +39,11 @@ class Shop(oarlock.SqliteMachine):
         return self._total(key)
 
     @oarlock.command
+    def counted(self, key: str, number: int) -> float:
+        self.db.execute("insert into orders select ?, sum(1) from parts", (key,))
+        return self._total(key)
+
+    @oarlock.command
     def returned(self, key: str, number: int) -> float:
         sql = "insert into orders values (?, round((? + 0.99) * 0.5, 2)) returning total"
         return float(self.db.execute(sql, (key, number % 12)).fetchone()[0])
@@ -90,9 +95,6 @@ async def answer(replica, callers: list[asyncio.Task]) -> None:
                 result = await replica.query(Shop.totals)
         elif request == "healthy":
             result = bool(replica.health())
-        elif request == "differs":
-            difference = replica.status().difference
-            result = difference is not None and not difference.settled
         say("answer", result)
 
 

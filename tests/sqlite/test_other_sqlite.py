@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.server.processes import HOST, PortReservation
-from tests.older_release import RELEASE_0_8, environment_of
+from tests.older_release import RELEASE_0_8, RELEASE_0_10, environment_of
 from tests.polling import PATIENCE, insist
 
 pytestmark = pytest.mark.peers
@@ -129,11 +129,23 @@ class Shops:
         for each in names:
             assert self.running[each].wait() == 0, self.running[each].log
 
-    def check_ledger(self) -> None:
+    def kill(self, names: str) -> None:
+        for each in names:
+            self.running[each].popen.kill()
+        for each in names:
+            self.running[each].wait()
+
+    def check_totals(self) -> None:
+        acknowledged = self.ledger.copy()
         for process in self.running.values():
             totals = process.totals()
-            assert {key: totals.get(key) for key in self.ledger} == self.ledger
-            for word in ("ERROR", "another SQLite", "quarantined"):
+            assert {key: totals.get(key) for key in acknowledged} == acknowledged
+            assert "quarantined" not in process.log, process.log
+
+    def check_ledger(self) -> None:
+        self.check_totals()
+        for process in self.running.values():
+            for word in ("ERROR", "another SQLite"):
                 assert word not in process.log, process.log
 
 
@@ -179,40 +191,60 @@ def test_a_sole_member_keeps_its_values_through_a_failed_start_and_a_move(shops:
     shops.check_ledger()
 
 
-def test_a_rolling_change_is_reported_and_ends_with_one_state_or_with_a_report(shops: Shops) -> None:
+def test_a_rolling_change_under_load_and_with_a_crash_changes_no_value(shops: Shops) -> None:
     shops.start("abc", OLD)
-    shops.load("abc", "rounded summed whole")
+    shops.load("abc")
     shops.stop("a")
+    shops.wait_for_orders()
     shops.start("a", NEW)
     mixture = f"different versions of SQLite: a has SQLite {NEW}, b has SQLite {OLD}, c has SQLite {OLD}"
     wait_until(lambda: all(mixture in each.log for each in shops.running.values()))
     doctor = [sys.executable, "-m", "oarlock", "doctor", "--endpoints", ",".join(map(shops.urls.get, "ABC"))]
     said = " ".join(subprocess.run(doctor, capture_output=True, text=True).stdout.split())
     assert said.count(mixture) == 1
-    assert "stop all members" in said
 
-    for name in "bc":
-        shops.wait_for_orders()
-        shops.stop(name)
+    for name, end in (("b", shops.kill), ("c", shops.stop)):
+        shops.wait_for_orders()  # Those with bound values go on.
+        end(name)
         shops.start(name, NEW)
-        shops.load(name, "rounded summed whole")
-    members = [*shops.running.values()]
-    for each in members:
+        shops.load(name)
+    for each in shops.running.values():
         each.ask("rest")
+    shops.load("a", "rounded summed")
+    shops.check_totals()
 
-    def has_ended() -> bool:
-        a, b, c = (each.totals() for each in members)
-        return a == b == c or all(each.ask("differs") for each in members)
 
-    wait_until(has_ended)
+def test_a_member_that_returns_with_the_old_version_takes_a_snapshot(shops: Shops) -> None:
+    shops.start("abc", OLD)
+    shops.stop("abc")
+    shops.start("ab", NEW)
+    shops.load("a", "rounded")
+    shops.start("c", OLD)
+    shops.check_totals()
+
+
+def test_members_that_have_all_crashed_do_not_wait_for_each_other(shops: Shops) -> None:
+    shops.start("abc", OLD)
+    shops.load("a", "counted")
+    shops.kill("abc")
+    shops.start("abc", NEW)
+    shops.check_totals()
+
+
+def test_a_member_takes_the_state_of_a_leader_of_the_previous_release(shops: Shops, tmp_path_factory) -> None:
+    shops.start("abc", OLD, environment_of(RELEASE_0_10, tmp_path_factory))
+    shops.stop("c")
+    shops.load("a", "rounded")
+    shops.running["a"].ask("rest")
+    shops.start("c", NEW)
+    shops.check_totals()
 
 
 def crash(shops: Shops, commands: str) -> None:
     shops.names = "a"
     shops.start("a", OLD)
     shops.load("a", commands)
-    shops.running["a"].popen.kill()
-    shops.running["a"].wait()
+    shops.kill("a")
 
 
 def test_a_replay_after_a_crash_warns_and_accepts_equal_rows(shops: Shops) -> None:

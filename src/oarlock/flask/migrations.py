@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from alembic.config import Config
 from alembic.runtime.environment import EnvironmentContext
@@ -80,7 +80,7 @@ def _config_of(migrate: Any, directory: Path) -> Config:
     """Return what `Migrate.get_config` does, which fails for a path with "%", and what `env.py` adds."""
     config = Config(str(directory / "alembic.ini"), cmd_opts=Namespace(x=[]))
     config.set_main_option("script_location", str(directory).replace("%", "%%"))
-    config = migrate.call_configure_callbacks(config)
+    config = cast(Config, migrate.call_configure_callbacks(config))
     config.set_main_option("sqlalchemy.url", _URL)
     return config
 

@@ -9,7 +9,8 @@ from oarlock.monitoring.findings import Finding, warning
 
 MIXED_SQLITE = "the members run different versions of SQLite"
 """How the item of `MachineStatus.warnings` begins that names the versions."""
-STOP_ALL = "to change SQLite, stop all members cleanly, and then start them all with the same version"
+REFUSED_WRITES = "Commands that write with functions such as round() and sum() are refused meanwhile"
+COMPLETE_THE_CHANGE = "give all members the same version"
 
 
 def sqlite_findings(view: ClusterView) -> Iterator[Finding]:
@@ -22,4 +23,4 @@ def sqlite_findings(view: ClusterView) -> Iterator[Finding]:
         if text.startswith(MIXED_SQLITE)
     }
     for text in sorted(texts):
-        yield warning(f"{text}. They can compute different rows", STOP_ALL)
+        yield warning(f"{text}. {REFUSED_WRITES}", COMPLETE_THE_CHANGE)

@@ -10,7 +10,7 @@ a statement does) and `rules` (which SQL is refused). The other modules, by thei
 - **Hooks in other libraries** find their command through `commands`. `other_databases` refuses its writes
   elsewhere.
 - **Equal replays.** `volatile`, `clock_guards`, `savepoints`, `full_text` and `returned_rows` make SQL's
-  features give the same rows on all members.
+  features give the same rows on all members. `portability` finds what differs between versions of SQLite.
 - **Reading beside commands.** `pin` keeps one state for a slow query, `capture` copies it for a snapshot, and
   `checksums` reads such a copy.
 - **Upgrades.** `migrations` keeps the tables sound. `schema` notices an edited schema, which `table_facts`

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Self, TypeVar
 
-from oarlock.machine.backends.entries import Effects
+from oarlock.machine.backends.entries import Effects, NotPortable
 from oarlock.sqlite.calls import run_call
 from oarlock.sqlite.interrupter import Interrupter
+from oarlock.sqlite.portability import DEFINITIONS, portability_of
 from oarlock.sqlite.recording import Recording
 from oarlock.sqlite.working_copy import WorkingCopy
 
@@ -20,6 +21,9 @@ _STEPS = 1_000_000
 class Draft:
     """A context manager for one batch. Its exit raises `DiskFailure` if this member's disk has failed.
 
+    Args:
+        mixture: Names the members' versions of SQLite if they differ. `run` can then raise `NotPortable`.
+
     Attributes:
         is_finished: Whether no further command may run in it.
     """
@@ -31,9 +35,10 @@ class Draft:
         interrupter: Interrupter,
         *,
         migrates: bool = False,
+        mixture: str = "",
     ) -> None:
         self._copy, self._writer, self._should_stop, self._migrates = copy, copy.writer, should_stop, migrates
-        self._interrupter = interrupter
+        self._interrupter, self._mixture = interrupter, mixture
         self.is_finished = False
 
     def __enter__(self) -> Self:
@@ -45,6 +50,7 @@ class Draft:
             self._deferred = None if self._migrates else copy.deferred_keys()
             if self._migrates:
                 copy.set_migrating(True)
+            self._portability = portability_of(tuple(writer.run(DEFINITIONS))) if self._mixture else None
             writer.run("begin")
         except BaseException:
             copy.writing.release()
@@ -59,7 +65,7 @@ class Draft:
         """Record a method that returns its encoded result. An exception undoes it."""
         writer = self._writer
         writer.abort_reason, writer.is_exhausted = "", False
-        writer.recording = recording = Recording(self._copy.directory, call)
+        writer.recording = recording = Recording(self._copy.directory, call, self._portability)
         self.is_finished = True
         arguments = method, self._should_stop, writer
         try:
@@ -69,6 +75,11 @@ class Draft:
                 self._should_stop,
                 _STEPS,
             )
+            if function := recording.differing_function:
+                raise NotPortable(
+                    f"it writes with {function}(), in a statement or through a definition of its tables, and "
+                    f"{self._mixture}. Give all the same version, or compute the value in Python"
+                )
             if self._deferred is not None:
                 self._deferred.check()
             effects = recording.finish(result)

@@ -20,6 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.machine.backends.entries import Effects
+from oarlock.sqlite.portability import Portability
 from oarlock.sqlite.spool import Spool
 
 FRAGMENT_BYTES = 256 << 10
@@ -60,10 +61,15 @@ _decode_frame = msgspec.msgpack.Decoder(Frame).decode
 
 
 class Recording:
-    """Collects statements in bounded memory. Its methods raise `OSError`."""
+    """Collects statements in bounded memory. Its methods raise `OSError`.
 
-    def __init__(self, directory: Path, call: bytes) -> None:
+    Attributes:
+        differing_function: The first that `portability` has found in a statement, or "".
+    """
+
+    def __init__(self, directory: Path, call: bytes, portability: Portability | None = None) -> None:
         self._directory, self._call = directory, call
+        self._portability, self.differing_function = portability, ""
         self._misses_left = _MISSES_MAX if len(call) >= _LONG_CALL_BYTES else 0
         self._found_at, self._has_references = 0, False
         self._spool: Spool | None = None
@@ -75,6 +81,8 @@ class Recording:
         if sql not in self._texts:
             self._texts[sql] = len(self._texts)
             self._size += len(sql)
+            if self._portability is not None and not self.differing_function:
+                self.differing_function = self._portability.function_in(sql)
         if self._misses_left > 0 and parameters:
             parameters = _mapped(self._referred, parameters)
         encoded = _encode((self._texts[sql], parameters, outcome, drawn))

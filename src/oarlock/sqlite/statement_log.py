@@ -11,7 +11,14 @@ import msgspec
 
 from oarlock.errors import IncompatibleCode
 from oarlock.machine.backends.base import Upgrades
-from oarlock.machine.backends.entries import Diverged, Effects, Executed, Subject
+from oarlock.machine.backends.entries import (
+    EXECUTED_PREFIX,
+    Diverged,
+    Effects,
+    Executed,
+    Subject,
+    decode_executed,
+)
 from oarlock.machine.execution.causes import text_of
 from oarlock.machine.ports import InThread, TakesLong
 from oarlock.machine.versions import at_version
@@ -19,6 +26,7 @@ from oarlock.sqlite.connection import disk_failure
 from oarlock.sqlite.drafts import Draft
 from oarlock.sqlite.interrupter import Interrupter
 from oarlock.sqlite.migrations import run_upgrade
+from oarlock.sqlite.portability import DEFINITIONS, portability_of
 from oarlock.sqlite.recording import frames_in, statements_of
 from oarlock.sqlite.spool import Spool
 from oarlock.sqlite.store import Store
@@ -33,13 +41,14 @@ class SqliteLog:
         fragments: The beginning of a transaction whose last entry has yet to be applied.
         fragment_term: The term of those fragments. An entry of another term means that they were abandoned.
         upgrades: Identifies the upgrades that have run: see `oarlock.sqlite.upgrade_checksums`.
+        mixture: Names the versions of SQLite of the running members if they differ; otherwise "".
     """
 
     def __init__(self, store: Store) -> None:
         self._store, self._interrupter = store, Interrupter()
         self.fragments: Spool | None = None
         self.fragment_term = 0
-        self.has_diverged = False
+        self.has_diverged, self.mixture = False, ""
         self.upgrades: list[int] = []
         self._result: bytes | None = None
         """The result of the entry that a worker thread has just applied."""
@@ -47,7 +56,7 @@ class SqliteLog:
     # ---- On the leader
 
     def draft(self, should_stop: Callable[[], bool]) -> Draft:
-        return Draft(self._store.copy, should_stop, self._interrupter)
+        return Draft(self._store.copy, should_stop, self._interrupter, mixture=self.mixture)
 
     def record_schema(self) -> Effects:
         def create() -> bytes:
@@ -88,6 +97,16 @@ class SqliteLog:
         self._store.copy.abandon(why)
 
     # ---- On every member
+
+    def may_differ(self, command: bytes) -> bool:
+        """Whether an entry that has yet to be applied could compute other values on another SQLite."""
+        if not command.startswith(EXECUTED_PREFIX):
+            return False
+        entry = decode_executed(command)
+        if entry.fragment_bytes:  # Reading so large a transaction would block the member.
+            return True
+        portability = portability_of(tuple(self._store.copy.execute(DEFINITIONS, ())))
+        return any(portability.function_in(sql) for each in frames_in(None, entry.body) for sql in each.texts)
 
     def add_fragment(self, offset: int, data: bytes, term: int) -> None:
         try:

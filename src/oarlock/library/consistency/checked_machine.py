@@ -77,6 +77,7 @@ class CheckedMachine:
         senders: Checks the calls of members with other classes, while this one leads.
         archive: Takes the checksum files that a snapshot covers, once the data directory is open.
         age_of: Returns how many seconds ago a command was appended, or None if the member cannot tell.
+        before_batch: Can delay or refuse a batch of a database, before any of its entries is applied.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
         captures: Captures a large state in the background, once the member runs.
@@ -109,6 +110,7 @@ class CheckedMachine:
         self.age_of: Callable[[Command], float | None] = lambda command: None
         self.halted = halted
         self._is_suspect = is_suspect
+        self.before_batch: Callable[[Sequence[Command]], Steps] | None = None
         self.closing = False
         self.captures: LargeCaptures | None = None
         self.new_logic: list[str] = []
@@ -264,6 +266,8 @@ class CheckedMachine:
 
     def _steps(self, commands: Sequence[Command], applied_index: int) -> Steps:
         results: list[Any] = []
+        if self.before_batch is not None:
+            yield from self.before_batch(commands)
         while self.applied_index < applied_index:
             index = min(applied_index, self.applied_index + REMEMBERED, *self._stops)
             count = bisect_right(commands, index, key=lambda command: command.index)

@@ -22,7 +22,7 @@ from oarlock.library.member.admin_requests import serve_requests
 from oarlock.library.member.causes import decode_cause, encode_cause
 from oarlock.library.member.databases_of_0_7 import conversion_warning, convert
 from oarlock.library.member.snapshot_timing import SnapshotTiming
-from oarlock.library.member.sqlite_versions import SqliteVersions
+from oarlock.library.member.sqlite_versions import SqliteVersions, awaits_state
 from oarlock.library.member.tasks import Tasks
 from oarlock.library.versions.code_rules import Obstacle, obstacle_of
 from oarlock.library.versions.features import Features
@@ -117,10 +117,12 @@ class Safeguards:
             _log.warning("%s has no snapshots, because %s", self._machine.adapter.commands.label, why)
         if not is_database:
             warn_of_randomness(machine.adapter)
+        else:
+            tasks.spawn(self._sqlite_versions.run)
         tasks.spawn(self._take_peer_states)
         with suppress(Stopped):  # The runtime's `failed` or `removed` tells the application why.
             await self._replay(stand_by)
-        if isinstance(runtime.halted, IncompatibleCode):
+        if isinstance(runtime.halted, IncompatibleCode) and not awaits_state(runtime.halted):
             raise refusal_of(runtime.halted, self._machine.adapter)
         await self._deployment.load()
         parts.push_async_callback(self._deployment.save)
@@ -169,6 +171,8 @@ class Safeguards:
 
     def _state_sources(self) -> list[NodeId]:
         """Return the members whose state this member takes now; none unless its code has halted it."""
+        if awaits_state(self._runtime.halted):
+            return self._sqlite_versions.sources()
         obstacle = self._obstacle()
         return [] if obstacle is None else self._peers.state_sources(obstacle)
 
@@ -178,9 +182,8 @@ class Safeguards:
         while True:
             await asyncio.sleep(_POLL_SECONDS if runtime.halted else 4 * _POLL_SECONDS)
             after = max(runtime.commit_index, self._machine.replay.last)
-            if isinstance(runtime.halted, Diverged) and not (
-                self._state_sources() and await self._quarantine()
-            ):
+            has_diverged = isinstance(runtime.halted, Diverged) and not awaits_state(runtime.halted)
+            if has_diverged and not (self._state_sources() and await self._quarantine()):
                 continue
             while sources := self._state_sources():
                 for source in sources:

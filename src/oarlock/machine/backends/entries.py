@@ -25,6 +25,12 @@ class Diverged(IncompatibleCode):
 
     difference = ""
     """The statement and its outcome, without the advice for an operator."""
+    is_precaution = False
+    """Whether the member only expects another outcome, and has applied nothing of the batch."""
+
+
+class NotPortable(Exception):
+    """Undoes a command whose statements may have another effect on other members. No caller gets this."""
 
 
 class Subject(enum.IntEnum):

@@ -17,6 +17,7 @@ from oarlock.machine.backends.entries import (
     Executed,
     Failed,
     Fault,
+    NotPortable,
     Subject,
     encode_executed,
     encode_fragments,
@@ -246,6 +247,9 @@ class Executor:
             return draft.run(run, data), Outcome(VALUE, result)
         except _UnusableResult as error:
             return error.args[0], _FAILURE
+        except NotPortable as error:
+            text = f"this call of {call.name} was undone, because {error}"
+            return Failed(Fault.WRONG_VERSION, text), _FAILURE
         except BaseException as error:  # Even `sys.exit` only fails this call.
             return adapter.causes.describe(error), _FAILURE
 

@@ -1,0 +1,63 @@
+"""While versions of SQLite differ, only the writes that compute the same values everywhere go on."""
+
+from __future__ import annotations
+
+import pytest
+
+import oarlock
+from tests.sqlite.members import Leader, Script
+
+
+class Shop(Script):
+    schema = """
+        create table log (total real, at default current_timestamp);
+        create index by_total on log (total);
+        create table users (id integer primary key);
+        create table orders (user references users on delete cascade, net, gross as (round(net * 1.2, 2)));
+        create table defaults (a, b default (round(2.675, 2)));
+        create table checked (a check ("round"(a, 2) = a));
+        create table indexed_ (a);
+        create index by_rounded on indexed_ (round(a));
+        create view revenue as select sum(total) as cents from log;
+        create table events (a);
+        create trigger summed after insert on events begin insert into log (total) select * from revenue; end;
+    """
+
+
+@pytest.fixture
+def leader() -> Leader:
+    (leader := Leader(Shop())).adapter.backend.statement_log.mixture = "the members differ"
+    return leader
+
+
+@pytest.mark.parametrize(
+    ("sql", "function"),
+    [
+        ("insert into log (total) values (ROUND /* cents */ (2.675, 2))", "round"),
+        ("update log set total = (select avg(id) from users)", "avg"),
+        ("insert into log (total) select cents from revenue", "sum"),
+        ("insert into events values (1)", "sum"),
+        ("insert into orders (net) values (1)", "round"),
+        ("insert into defaults (a) values (1)", "round"),
+        ("insert into main.'checked' values (1)", "round"),
+        ("insert into indexed_ values (1)", "round"),
+        ("delete from users", "round"),
+        ("create view mean as select total(id) from users", "total"),
+    ],
+)
+def test_a_write_with_a_differing_function_undoes_its_command(
+    leader: Leader, sql: str, function: str
+) -> None:
+    with pytest.raises(oarlock.WrongVersion, match=rf"writes with {function}\(\).*the members differ"):
+        leader.run("insert into users values (1)", sql, catches=True)
+    assert leader.rows() == {}
+    log = leader.adapter.backend.statement_log
+    log.mixture = ""
+    leader.run(sql)
+    assert log.may_differ(leader.log[-1].data)
+
+
+def test_bound_values_and_reads_go_on(leader: Leader) -> None:
+    writes = ["insert into users values (1)", "insert into log (total) values (0.5)"]
+    assert leader.run(*writes, "update log set at = 'sum('", "select round(cents) from revenue") == [[1.0]]
+    assert not leader.adapter.backend.statement_log.may_differ(leader.log[-1].data)
