@@ -207,7 +207,14 @@ CHANGES = {
     "float_field": new_field("rate: float = 0"),
     "list_field": new_field("tags: list[str] = field(default_factory=list)"),
     "used_field": new_field("held: bool = False", "put, 1, Account(held=True)"),
-    "fresh_field": new_field("id: uuid.UUID = field(default_factory=uuid.uuid4)", works=""),
+    "fresh_field": Change(
+        (
+            *new_field("id: uuid.UUID = field(default_factory=uuid.uuid4)").edits,
+            "command\n    def deposit",  # It builds an account, and so would be refused.
+            "command(unsafe_skip_determinism_check=True)\n    def deposit",
+        ),
+        works="",
+    ),
     "field_in_front": Change(("    balance: int", "    owner: str = ''\n    balance: int"), works=ALWAYS),
     "field_and_logic": Change(
         (
