@@ -115,7 +115,7 @@ def test_the_leader_knows_snapshots_that_followers_wrote_earlier() -> None:
     assert offered.source == 2
 
 
-def test_the_leader_writes_a_snapshot_if_no_follower_answers_as_in_older_releases() -> None:
+def test_the_leader_writes_a_snapshot_if_no_follower_answers() -> None:
     raft = waiting()
     began = raft.now
     while not heartbeat(raft)[1]:

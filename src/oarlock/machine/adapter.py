@@ -254,7 +254,7 @@ class MachineAdapter:
 
     @property
     def snapshots_enabled(self) -> bool:
-        """Whether all members could read a snapshot. Earlier releases derive fewer snapshots, or none."""
+        """Whether the feature level allows a snapshot. Lower levels derive fewer snapshots, or none."""
         return self.can_snapshot and self.extensions.level >= self.backend.snapshot_level
 
     def state(self) -> Any:

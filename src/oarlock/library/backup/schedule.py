@@ -2,8 +2,8 @@
 
 The store is the only record of the schedule, so nothing is logged, and nothing has to be handed over. Every
 member looks at it. When a backup is due, they take their turns a moment apart, and hold back while one says
-that it is writing. So a member that stands by, cannot reach the store or runs an earlier release is passed
-over. Turns only save work: two members that write at once do no harm.
+that it is writing. So a member that stands by or cannot reach the store is passed over. Turns only save work:
+two members that write at once do no harm.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ class Frontend:
         self.submit = self.admission.submit
         self._loop = asyncio.get_running_loop()
         self._prepared = self.reads.prepared
-        # A member that stands by applies nothing, and forwards its commands to one that has the level.
+        # A member that stands by cannot log the level, and forwards its commands, so it does not wait for it.
         runtime.startup.require(
             Step.FEATURE_LEVEL, lambda: self.is_prepared or (runtime.stands_by and features.logged)
         )

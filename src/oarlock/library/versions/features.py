@@ -207,7 +207,7 @@ class Features:
         """Return the cluster's level. Raises `WrongVersion` with the obstacle if it is not this release's."""
         if (level := self._machine.extensions.level) < LEVEL:
             obstacle = self._obstacle() or "try again"
-            raise WrongVersion(f"the features of Oarlock {RELEASES[LEVEL]} are not enabled: {obstacle}")
+            raise WrongVersion(f"the cluster does not have the newest feature level yet: {obstacle}")
         return level
 
     def _obstacle(self) -> str:

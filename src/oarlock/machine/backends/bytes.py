@@ -43,7 +43,7 @@ _MAGIC, _EXTENDED_MAGIC, _BUILDS_MAGIC = b"\xc1\x01", b"\xc1\x02", b"\xc1\x04"
 """The snapshot prefix: a byte that MessagePack never uses, followed by the format number.
 
 Format 2 is for feature level 2, and has the extensions as well. Format 4 is for level 4, whose extensions
-may name a build, which earlier releases would ignore. Format 3 is that of a `SqliteMachine`.
+may name a build. Format 3 is that of a `SqliteMachine`.
 """
 _SIZE_BYTES = 4
 _decode_bytes = msgspec.msgpack.Decoder(bytes).decode

@@ -1,7 +1,7 @@
 """`Details`: what a value has beyond its encoding, so that a decoded value behaves like a deep copy.
 
 MessagePack has no time zones, shared objects or undeclared attributes, and does not say which fields of a
-model were set. Such details travel beside the encoded value, which earlier releases can thus still read.
+model were set. Such details travel beside the encoded value.
 Details never name a class or a function, except for the few in fixed tables, and an annotated enum.
 """
 
