@@ -24,13 +24,6 @@ class MixedMember(SimMember):
 
     is_earlier = False
 
-    @property
-    def fork(self) -> str:
-        instance = self.node and self.runtime and self.node.instance
-        if instance and not hasattr(instance, "vetting"):  # Up to 0.9, it had another name.
-            return instance.admission.fork
-        return super().fork
-
     def _make_node(self, loop: ProcessLoop) -> Any:
         node = super()._make_node(loop)
         self.is_earlier = self.world.stream(f"release of {self.name}/{self.starts}").random() < 0.5

@@ -20,8 +20,6 @@ from oarlock.machine import TakesLong
 from oarlock.sim.checks.machines import _equal
 from tests.sim.releases.package import NAME
 
-_EXPORTED_BY = {"MachineAdapter": "machine"}
-"""The classes that have moved to another module, with the package that exports them in all releases."""
 _STRUCTS_MAX = 10_000
 _structs: dict[int, tuple[msgspec.Struct, Any]] = {}
 """Translated structs by the identity of the original, which is kept, so that no other object gets it."""
@@ -138,7 +136,7 @@ def _is_earlier(kind: type) -> bool:
 
 def _equivalent(kind: type, package: str) -> type | None:
     """Return the class with the same module and name in this release's package, or in the previous one's."""
-    module = _EXPORTED_BY.get(kind.__name__) or kind.__module__.partition(".")[2]
+    module = kind.__module__.partition(".")[2]
     name = f"{package}.{module}"
     return getattr(sys.modules.get(name), kind.__name__, None)
 
