@@ -546,7 +546,7 @@ class Lab {
       const onward = !view.canChange ? "" : this.following() ? "Next lesson ›" : "Free play ›";
       this.card.drawStep(lesson, this.position, { moving: this.moving, onward });
     } else if (lesson) {
-      this.card.drawText(`You have changed the run. ${view.playing ? "See" : "Press “play” to see"} what happens.`, true);
+      this.card.drawText("You have changed the run. Play it to see what happens.", true);
     } else {
       this.card.drawText(run.data.title ?? (view.canChange ? "Free play: select a member, or cut a link." : "A saved run."), false);
     }
