@@ -69,3 +69,8 @@ def test_a_misspelt_variable_gives_a_warning_with_a_suggestion() -> None:
 )
 def test_variables_of_other_tools_give_no_warning(name: str) -> None:
     assert load(**{name: "1"}).warnings == ()
+
+
+def test_quotes_do_not_change_the_cluster_token() -> None:
+    with pytest.raises(UsageError, match=r"ETCD_INITIAL_CLUSTER_TOKEN .*includes quotes"):
+        load(ETCD_INITIAL_CLUSTER_TOKEN='"shop"')

@@ -59,6 +59,8 @@ def test_connections_work_however_the_files_were_saved(authority: Authority, tmp
     [
         (lambda text: (text + textwrap.indent(text, "  ")).encode(), "is indented"),
         (lambda text: f"\t{text}{text}".encode("utf-8-sig"), "is indented"),
+        (lambda text: (text + text.replace("\n", "\r")).encode(), "end with CR alone"),
+        (lambda text: f"{text}# the second authority\r{text}".encode(), "end with CR alone"),
         (lambda text: text.encode("utf-16"), "is not saved as UTF-8"),
         (lambda text: text.encode().ljust(FILE_BYTES_MAX + 1), "larger than 16 MiB"),
     ],

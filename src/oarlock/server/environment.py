@@ -32,11 +32,11 @@ def read_environment(environment: Mapping[str, str]) -> dict[str, str]:
         given = (environment.get(name, "").strip() for name in flag_table.environment_names(flag))
         if value := next(filter(None, given), ""):
             values[flag] = value
-    for flag in ("data-dir", "name"):
-        # Docker keeps the quotes of an env-file, so the member would start in a new, empty directory.
-        if values.get(flag, "").startswith(('"', "'")):
+    for flag, value in values.items():
+        # Docker keeps the quotes of an env-file. With them, a value would name another directory or cluster.
+        if value.startswith(('"', "'")):
             variables = " or ".join(flag_table.environment_names(flag))
-            raise UsageError(f"the value of {variables} includes quotes: remove them from {values[flag]}")
+            raise UsageError(f"the value of {variables} includes quotes: remove them")
     return values
 
 

@@ -17,6 +17,8 @@ from oarlock.host.text_files import read_small_file
 _BEGIN = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----\s*$", re.MULTILINE)
 _INDENTED = re.compile(rb"^(\xef\xbb\xbf)?[ \t]+-----BEGIN ", re.MULTILINE)
 """OpenSSL silently skips such a block, for example one authority of several. It allows a byte-order mark."""
+_LONE_CR = re.compile(rb"\r[^\r\n]")
+"""OpenSSL does not end a line there, so it can skip a block, too."""
 _BINARY = re.compile(rb"\x30[\x80-\x84]")
 """The first bytes of DER files and PKCS #12 archives: an ASN.1 sequence."""
 
@@ -93,6 +95,8 @@ def read(file: str, content: PemType) -> bytes:
         raise UsageError(
             f"{file} does not hold {content.what} in PEM format: {_describe_content(data, labels)}"
         )
+    if _LONE_CR.search(data):
+        raise UsageError(f"{file} has lines that end with CR alone: save it with LF or CRLF line ends")
     if content is KEY and b"ENCRYPTED" in data:
         raise UsageError(
             f"{file} is encrypted: save it without a password with `openssl pkey -in {file} -out …`"

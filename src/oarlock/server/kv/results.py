@@ -74,8 +74,8 @@ class HashReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     hash: int
     revision: int
     compact_revision: int
-    member: int = 0
-    """The reporting member; 0 in reports from a 0.1 leader."""
+    member: int = 0  # compat-data: 0.1, whose reports name nobody
+    """The reporting member."""
     held: HistoryHash | None = None
     """If set, this field supersedes the report's first three fields."""
     asks: bool = False

@@ -107,7 +107,7 @@ class CorruptionCheck:
         if report.held is None:  # a new round, possibly for a revision that was checked before
             found.hashes.clear()
             found.reported = found.waited = False
-        member = report.member or self._replica.leader_id  # a report that 0.1 has logged names nobody
+        member = report.member or self._replica.leader_id  # compat-data: 0.1, whose reports name nobody
         if member != self._replica.node_id:  # recompute the local hash: the report may predate a restart
             found.hashes[member] = held.hash
             found.asked |= report.asks
