@@ -335,6 +335,7 @@ async def test_a_new_cluster_logs_its_schema_and_its_upgrades_before_any_call(
 
     async def log_level_later(features: Features) -> None:
         """Let the leader find the version due before any member has logged the level."""
+        await features._runtime.barrier()
         await until(lambda: features._rollout._common_version() == 2)
         if features._runtime.raft.leading is not None:
             await features._rollout._lead()
