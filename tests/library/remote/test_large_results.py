@@ -59,6 +59,10 @@ class Archive(oarlock.StateMachine):
         return self.numbers
 
     @oarlock.query
+    def pairs(self) -> list[tuple[str, float]]:
+        return []
+
+    @oarlock.query
     def lines(self, count: int, size: int) -> list[bytes]:
         return [bytes(size)] * count
 
@@ -151,7 +155,8 @@ async def test_a_result_just_below_the_limit_is_encoded_once(
 )
 async def test_slices_give_the_same_bytes_as_one_encoding(collection: Callable[[], Any]) -> None:
     value = collection()
-    whole, spec = msgspec.msgpack.encode(value), spec_of(Archive.anything)
+    has_tuples = type(next(iter(value))) is tuple  # Under `Any`, they would need tags.
+    whole, spec = msgspec.msgpack.encode(value), spec_of(Archive.pairs if has_tuples else Archive.anything)
 
     async def encoded(limit: int | None) -> Any:
         return await results.draft_of(value, spec, Call("table"), limit, in_slices=True).encode()

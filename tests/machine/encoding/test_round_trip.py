@@ -230,7 +230,6 @@ def test_conversions_to_the_annotated_type_are_allowed() -> None:
     assert arrival(float, 5)[0] == 5.0
     assert arrival(dt.datetime, "2026-07-01T00:30:00")[0] == PARTY.replace(tzinfo=None)
     assert arrival(list[dict[str, Any]], ({"a": 1},))[0] == [{"a": 1}]
-    assert arrival(dict[str, Any], Booking(PARTY.astimezone(dt.UTC)))[0]["at"] == PARTY
 
 
 def test_lists_are_converted_to_a_set_of_tuples() -> None:

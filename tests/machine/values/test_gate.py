@@ -387,12 +387,12 @@ def test_a_result_that_would_change_is_refused_in_the_caller():
         remote_result(adapter, call(adapter, "give"))
 
 
-def test_a_result_without_an_annotation_is_converted_with_one_warning(caplog):
+def test_a_record_in_an_untyped_result_of_a_command_is_converted_with_one_warning(caplog):
     adapter = keeper(Any)
     adapter.machine.kept.append((Decimal(1), Payment(2)))
-    assert submit(adapter, "give") == submit(adapter, "give") == ["1", {"amount": 2}]
+    assert submit(adapter, "give") == submit(adapter, "give") == (Decimal(1), {"amount": 2})
     [warning] = [each for each in caplog.records if each.levelno == logging.WARNING]
-    assert "Keeper.give: tuple would become list" in warning.message
+    assert "Keeper.give: in [1], Payment would become dict" in warning.message
 
 
 @pytest.mark.parametrize(
@@ -590,12 +590,12 @@ def test_constraints_hold_in_subclasses_and_leave_parsers_out():
         call(adapter, "keep", tags)
 
 
-def test_a_dictionary_with_other_keys_is_accepted_beside_a_value_with_details():
+def test_a_dictionary_is_accepted_for_a_record_beside_a_value_with_details():
     adapter, noon = (
         keeper(tuple[Order, dt.datetime]),
         dt.datetime(2030, 1, 1, 12, tzinfo=ZoneInfo("Asia/Tokyo")),
     )
-    submit(adapter, "keep", ({"count": 1, "csrf": "x"}, noon))
+    submit(adapter, "keep", ({"count": 1}, noon))
     assert repr(adapter.machine.kept) == repr([(Order(1), noon)])
 
 

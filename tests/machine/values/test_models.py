@@ -112,12 +112,13 @@ def test_a_model_is_kept_as_an_argument_as_a_result_and_in_snapshots() -> None:
     assert result is not shop.orders["a"]
 
 
-def test_without_an_annotation_a_model_is_refused_as_an_argument_and_arrives_as_a_dictionary() -> None:
+def test_without_an_annotation_a_model_is_refused_as_an_argument_and_as_a_result() -> None:
     with pytest.raises(UsageError, match="Order would become dict: annotate it as Order"):
         encode_call(Shop.put_any, (ORDER,), {})
     shop = Shop()
     shop.put("a", ORDER)
-    assert run_query(shop, Shop.get_any, ("a",), {})["buyer"] == "ann"
+    with pytest.raises(UsageError, match="Order would become dict: annotate it as Order"):
+        run_query(shop, Shop.get_any, ("a",), {})
 
 
 def test_a_model_that_would_change_is_refused() -> None:

@@ -98,7 +98,12 @@ class MethodSignature:
                 for name, annotation in zip(self.names, self.annotations, strict=True)
             ]
             from_tables = isinstance(machine, Transactional)
-            self.results = Results(hints.get("return", Any), self.qualname, from_tables=from_tables)
+            self.results = Results(
+                hints.get("return", Any),
+                self.qualname,
+                from_tables=from_tables,
+                is_command=kind_of(function) != "query",
+            )
         except TypeError as error:
             raise UsageError(
                 f"{function.__qualname__}: a type in its annotations cannot be stored: {error}"
@@ -298,6 +303,8 @@ class MethodSignature:
         for count in self._counts:
             annotations = [each.codec.tree.annotation for each in self._gates[:count]]
             yield CallForm(annotations, self._plain_tail)
+            if self.results.gate.codec.tree.annotation is Any:  # compat-data: 0.10, which logs no shape here
+                yield CallForm(annotations, ())
             if self._has_code or not self._is_nameless:
                 yield CallForm(annotations, described)
             if self._has_code:

@@ -24,6 +24,7 @@ from oarlock.machine.encoding.rows import plain_row
 from oarlock.machine.encoding.table_models import has_related_rows, is_relationship, is_sqlmodel
 from oarlock.machine.encoding.tags import SEQUENCES, Tagger, alternative_for, is_encodable
 from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
+from oarlock.machine.values.unknown_keys import unknown_keys
 
 _ANY = tree_of(Any)
 _ABSENT = object()
@@ -31,6 +32,7 @@ _CODE_ADVICE = (
     "`__post_init__` and validators run again whenever a value is decoded, so let them keep a value that is "
     "already set, or move this code into a function that creates the object"
 )
+_TIME_ADVICE = "a ZoneInfo needs a date, so pass a datetime, or a time with a fixed offset"
 
 
 class TimeChange(enum.Enum):
@@ -72,9 +74,12 @@ class Conversions:
     """Finds the changes of one value that the table does not list.
 
     Args:
-        is_lossy: Says whether a value that has this untyped annotation may become plain data.
-        other_models: Whether a model may become the model that is annotated.
+        is_result: Whether a model may become the model that is annotated. Unless `strict` is set, a value
+            under `Any` may then become plain data, too.
         only_fields: Whether to ignore the attributes of a record that are no fields.
+        strict: Whether a conversion that loses something is a change. A result may still be narrowed to its
+            annotated record, and a private attribute may still be left out.
+        keeps_untyped: Whether a value under `Any` has to keep its class even without `strict`.
 
     Attributes:
         noted: The listed conversions that lose something, and so deserve a warning.
@@ -82,9 +87,10 @@ class Conversions:
     """
 
     def __init__(
-        self, is_lossy: Callable[[Tree], bool], *, other_models: bool, only_fields: bool = False
+        self, *, is_result: bool, strict: bool, only_fields: bool = False, keeps_untyped: bool = False
     ) -> None:
-        self._is_lossy, self._other_models, self._only_fields = is_lossy, other_models, only_fields
+        self._is_result, self._strict, self._only_fields = is_result, strict, only_fields
+        self._converts_untyped = is_result and not keeps_untyped
         self.noted: list[Change] = []
         self.built = False
         self._field_names: dict[type, frozenset[str]] = {}
@@ -96,16 +102,25 @@ class Conversions:
             return iter(())
         return _RULES[tree.kind](self, tree, plain_row(given), received, place)
 
+    def _lossy(self, changes: list[Change]) -> list[Change]:
+        """Return the changes of a conversion that loses something, unless it is allowed."""
+        if self._strict:
+            return changes
+        self.noted += changes
+        return []
+
     def _untyped(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
-        if type(given) is type(received) and type(given) in (list, tuple, dict):
+        # A query's rows become plain tuples in any container, which only the rules below accept.
+        has_rows = self._strict and self._is_result and isinstance(given, dict | set | frozenset)
+        if type(given) is type(received) and (type(given) in (list, tuple, dict) or has_rows):
             # These rules name the exact place of a change.
-            yield from (self._pairs if type(given) is dict else self._items)(
+            yield from (self._pairs if isinstance(given, dict) else self._items)(
                 _like(tree, given), given, received, place
             )
             return
         changes = _compared(given, received, place)
-        if changes and self._is_lossy(tree) and (not place.under_code or _encodes_alike(given, received)):
-            self.noted += changes
+        if changes and self._converts_untyped and (not place.under_code or _encodes_alike(given, received)):
+            yield from self._lossy(changes)
         else:
             yield from changes
 
@@ -114,7 +129,9 @@ class Conversions:
             if given.isoformat() == received.isoformat():
                 return  # Details have no place in a set, so only the offset remains.
         elif type(given) is time is type(received) and given.utcoffset() is None:
-            self.noted += _compared(given, received, place)  # Without a date, a `ZoneInfo` has no offset.
+            # Without a date, a `ZoneInfo` has no offset.
+            lost = _compared(given, received, place)
+            yield from self._lossy([each._replace(advice=_TIME_ADVICE, time=None) for each in lost])
             given = given.replace(tzinfo=None)
         elif isinstance(given, enum.Enum) and place.under_code and given.value == received:
             return  # A model has `use_enum_values`.
@@ -171,7 +188,7 @@ class Conversions:
         """Accept a record in the place of a dictionary, if that holds exactly what the record would."""
         changes = _compared(given, received, place)
         if changes and style_of(type(given)) and _encodes_alike(given, received):
-            self.noted += changes
+            yield from self._lossy(changes)
         else:
             yield from changes
 
@@ -212,7 +229,7 @@ class Conversions:
             if name in theirs:
                 changes = list(self.unlisted(declared.get(name, _ANY), value, theirs[name], below))
             elif is_relationship(tree.cls, name):
-                if self._other_models or not value:
+                if self._is_result or not value:
                     continue  # Whether a result has it depends only on what its session happened to load.
                 what, advice = "the relationship would be lost", "pass its rows separately"
                 changes = [Change(below.path, what, advice, is_relationship=True)]
@@ -229,17 +246,15 @@ class Conversions:
         what = f"{type(given).__name__} would become {name}"
         change = Change(place.path, what, f"pass {name}", is_replaced=True)
         fields = _fields_of(tree, given)
+        if self._strict and not self._is_result:
+            yield from _lost_in_argument(tree, given, received, change)
         if _is_root_model(tree.cls):
             yield from self._rows_inside(given, received, place)
         if fields is None and tree.is_model:
             self.built = True  # The model has parsed it, as a `RootModel` does.
             return
         is_sliced = not is_dict and isinstance(given, tree.cls)
-        if (
-            fields is None
-            or is_sliced
-            or (is_model(type(given)) and tree.is_model and not self._other_models)
-        ):
+        if fields is None or is_sliced or (is_model(type(given)) and tree.is_model and not self._is_result):
             yield change._replace(advice=f"annotate it as {type(given).__name__}")
             return
         self.built |= not is_dict
@@ -316,6 +331,21 @@ _RULES: dict[Kind, Callable[[Conversions, Tree, Any, Any, Place], Iterator[Chang
 }
 
 
+def _lost_in_argument(tree: Tree, given: Any, received: Any, replaced: Change) -> Iterator[Change]:
+    """Find what a built record ignores of a dictionary or a tuple, or that it replaces another record."""
+    if isinstance(given, tuple | list) and tree.record.by_position:
+        if len(given) > len(tree.fields) + bool(tree.record.own_tag):
+            yield replaced._replace(what=f"{replaced.what}, which has fewer fields")
+    elif isinstance(given, dict) or style_of(type(given)) is None:
+        for path, label in unknown_keys(given, received, replaced.path):
+            yield Change(path, "the value would be lost", f"{label} has no such field")
+    elif tree.cls not in type(given).__mro__:
+        # A module that is imported under two names, or reloaded, defines the same class twice.
+        is_namesake = type(given).__name__ == tree.cls.__name__
+        if not (is_namesake and (_fields_of(tree, given) or {}).keys() <= tree.fields.keys()):
+            yield replaced
+
+
 def _own_attributes(given: Any, received: Any, place: Place) -> list[Change]:
     """Compare what a container has beside its items, such as `maxlen`, if it has kept its class."""
     is_kept = type(given) is type(received) and type(given) not in (list, tuple, dict)
@@ -330,7 +360,7 @@ def _is_helper(tree: Tree, name: str, value: Any) -> bool:
 
 def _like(untyped: Tree, container: Any) -> Tree:
     """Return the type of a container in an untyped place."""
-    is_dict = type(container) is dict
+    is_dict = isinstance(container, dict)
     tree = Tree(untyped.annotation, Kind.PAIRS if is_dict else Kind.ITEMS, type(container))
     tree.inner = [untyped] * (1 + is_dict)
     return tree

@@ -29,8 +29,8 @@ from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.round_trip import may_lose_zones
 from oarlock.machine.encoding.rows import plain_class
 from oarlock.machine.encoding.tags import UnknownClass
-from oarlock.machine.encoding.type_tree import Tree, with_subclasses
-from oarlock.machine.encoding.warnings import has_warned, warn_once
+from oarlock.machine.encoding.type_tree import with_subclasses
+from oarlock.machine.encoding.warnings import warn_once
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.values.constraints import constraints_test, has_only_instances, has_validators
 from oarlock.machine.values.conversions import Change, Conversions, Place, TimeChange
@@ -86,6 +86,8 @@ class Gate:
 
     Args:
         label: Names the value in a warning.
+        has_effects: Whether a result is that of a command. That has run, so its result is converted rather
+            than refused, wherever an earlier release has converted it.
 
     Attributes:
         validate: The check of `validated`, or None if the type has no such constraints.
@@ -95,7 +97,7 @@ class Gate:
         TypeError: The values of the type cannot be decoded.
     """
 
-    def __init__(self, annotation: Any, boundary: Boundary, label: str) -> None:
+    def __init__(self, annotation: Any, boundary: Boundary, label: str, *, has_effects: bool = False) -> None:
         self.codec = Codec(annotation)
         self._boundary, self._label = boundary, label
         # A snapshot refuses a model that only its details would restore, such as one with a `SecretStr`.
@@ -105,19 +107,21 @@ class Gate:
         self._is_exempt = exemption_test(self.codec.tree)
         self._encodes_first = self.codec.tree.has_untyped and not self.codec.is_extended
         self._schema = Schema(annotation)
-        self._is_untyped_result = boundary is Boundary.RESULT and annotation is Any
+        # What a battery accepts is a part of what a logged command does, and so must never change.
+        self._is_strict = not (has_effects or boundary is Boundary.ITEM)
+        self._never_refuses = has_effects and annotation is Any
         self.validate = (
             None if boundary in (Boundary.ITEM, Boundary.RESULT) else constraints_test(self.codec.tree)
         )
         self.atoms = frozenset() if self.validate else atoms_in(annotation)
         if annotation is UUID and boundary is Boundary.ARGUMENT:
             self.atoms = frozenset([UUID])  # It is a common key, and immutable, so it needs no round trip.
-        self.is_needed = self._is_exempt is not None and not self._is_untyped_result
-        """Whether a value can be refused, or need details. A result without an annotation cannot."""
+        self.is_needed = self._is_exempt is not None
+        """Whether a value can be refused, or need details."""
 
     def needs_check(self, value: Any) -> bool:
         """Whether a value may need more than its plain encoding to arrive exactly."""
-        if self._is_exempt is None or (self._is_untyped_result and has_warned(self)):
+        if self._is_exempt is None:
             return False
         return self._schema.has_details or not self._is_exempt(value)
 
@@ -155,6 +159,15 @@ class Gate:
             encoded = encoded or _encode(value)
             received = self._decode(self.codec.decode_untagged, encoded)
             return self._with_details(value, Passed(encoded, received), self._schema.has_details)
+        try:
+            return self._pass_compared(value)
+        except (Rejected, TypeError, AttributeError) as error:
+            if not self._never_refuses:
+                raise
+            warn_once(self, f"{self._label} becomes plain data: {error}")
+            return Passed(encoded, self._decode(self.codec.decode_untagged, encoded))
+
+    def _pass_compared(self, value: Any) -> Passed:
         passed = self._trip(value)
         try:
             passed, conversions, changes = self._checked(value, passed)
@@ -201,14 +214,14 @@ class Gate:
     def copy_plainly(self, value: Any) -> Any:
         """Like `copy`, at any depth, but without tags and details. Raises `Rejected`."""
         received = self._decode(self.codec.decode_untagged, _encode(self.codec.tagged(value, tags=False)))
-        for each in () if self._is_untyped_result else Comparison().differences(value, received):
+        for each in () if self._never_refuses else Comparison().differences(value, received):
             if not (each.is_sharing or set(map(plain_class, each.classes or (object,))) <= {list, tuple}):
                 raise Rejected(f"{each.what}, because it is nested too deeply")
         return received
 
     def check_fields(self, value: Any, received: Any) -> None:
         """Compare only the fields of a result whose other attributes cannot be read. Raises `Rejected`."""
-        conversions = Conversions(self._is_lossy, other_models=True, only_fields=True)
+        conversions = Conversions(is_result=True, strict=self._is_strict, only_fields=True)
         try:
             changes = [*conversions.unlisted(self.codec.tree, value, received, Place())]
         except MemoryError:
@@ -216,13 +229,13 @@ class Gate:
         except Exception as error:
             raise _incomparable(error) from None
         for change in changes:
-            if not change.time:
+            if not self._is_tolerated(change):
                 raise Rejected(str(change._replace(advice=_PLAIN_RECORD)))
             warn_once(self, f"{self._label}: {change}")
 
     def _trip(self, value: Any, *, verbatim: bool = False) -> Passed:
         """Encode and decode a value, with its tags and its UTC offsets."""
-        untyped = self._boundary is Boundary.RESULT and not self._is_untyped_result
+        untyped = self._boundary is Boundary.RESULT
         try:
             form = self.codec.tagged(value, untyped=untyped)
         except RecursionError:
@@ -261,7 +274,7 @@ class Gate:
         """Whether the text of each datetime has been decoded as a datetime again."""
         if self.codec.encode(local) == self.codec.encode(received):
             return True
-        strict = Conversions(lambda tree: False, other_models=True)
+        strict = Conversions(is_result=True, strict=False, keeps_untyped=True)
         changes = strict.unlisted(self.codec.tree, value, local, Place())
         return not any(map(_concerns_dates, changes))
 
@@ -290,7 +303,7 @@ class Gate:
 
     def _checked(self, value: Any, passed: Passed) -> tuple[Passed, Conversions, list[Change]]:
         """Add the details that a decoded value lacks. Return the first change that remains, if any."""
-        conversions = Conversions(self._is_lossy, other_models=self._boundary is Boundary.RESULT)
+        conversions = Conversions(is_result=self._boundary is Boundary.RESULT, strict=self._is_strict)
         if not self._is_trusted and may_lose_zones(passed.encoded) and _differ(value, passed.received):
             # Members ignore the details of a call before feature level 2, so an offset must not rest on them.
             changes = conversions.unlisted(self.codec.tree, value, passed.received, Place())
@@ -298,7 +311,7 @@ class Gate:
                 return passed, conversions, lost
         passed = self._with_details(value, passed, self._schema.has_details)
         changes_left = self._changes(conversions, value, passed)
-        if not (self._schema.has_details or self._is_untyped_result) and (changes_left or conversions.noted):
+        if not self._schema.has_details and (changes_left or conversions.noted):
             passed = self._with_details(value, passed, True)
             changes_left = self._changes(conversions, value, passed)
         return passed, conversions, changes_left
@@ -308,15 +321,16 @@ class Gate:
         if not _differ(value, passed.received):
             return []
         for change in conversions.unlisted(self.codec.tree, value, passed.received, Place()):
-            if not (change.time and self._boundary is Boundary.RESULT):
+            if not self._is_tolerated(change):
                 return [change]
-            conversions.noted.append(change)  # The call has run, and the instant is right.
+            conversions.noted.append(change)
         return []
 
-    def _is_lossy(self, untyped: Tree) -> bool:
-        if self._boundary is Boundary.ARGUMENT:
-            return untyped.cls is object
-        return self._boundary is Boundary.RESULT
+    def _is_tolerated(self, change: Change) -> bool:
+        """Whether a result may arrive although a datetime has changed. Its instant is still right."""
+        if self._boundary is not Boundary.RESULT:
+            return False
+        return change.time is TimeChange.ZONE or (change.time is not None and not self._is_strict)
 
     def _once(self, passed: Passed, has_extra_keys: bool) -> Passed:
         """Send the records that were built from dictionaries, if the application's code had a part in that.

@@ -58,6 +58,7 @@ class Results:
 
     Args:
         from_tables: Whether they come from SQLite, which has only texts and floats for dates and decimals.
+        is_command: Whether the method has effects, so that a result is converted rather than refused.
 
     Attributes:
         immutable: The types whose values need no copy.
@@ -68,15 +69,16 @@ class Results:
         TypeError: The values of the annotation cannot be decoded.
     """
 
-    def __init__(self, annotation: Any, qualname: str, *, from_tables: bool = False) -> None:
+    def __init__(
+        self, annotation: Any, qualname: str, *, from_tables: bool = False, is_command: bool = False
+    ) -> None:
         self._qualname, self._from_tables = qualname, from_tables
-        self.gate = Gate(annotation, Boundary.RESULT, f"the result of {qualname}")
+        self.gate = Gate(annotation, Boundary.RESULT, f"the result of {qualname}", has_effects=is_command)
         self._codec = self.gate.codec
         self.schema = Schema(annotation, subclasses=True)
         self.may_have_details = self.gate.is_needed
-        self.has_untyped_items = self.gate.is_needed and any(
-            each.kind is Kind.UNTYPED for each in self._codec.tree.inner
-        )
+        tree = self._codec.tree
+        self.has_untyped_items = any(each.kind is Kind.UNTYPED for each in (tree, *tree.inner))
         self.immutable = atoms_in(annotation)
         self._flat = _flat_exactness(annotation)
         self._compare_zones = comparison_for(annotation)

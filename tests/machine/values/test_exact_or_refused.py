@@ -1,0 +1,277 @@
+"""Arguments and the results of queries arrive exactly, or are refused. A command's result is never lost."""
+
+import ast
+import dataclasses
+import enum
+import os
+import subprocess
+import sys
+import uuid
+from collections import defaultdict
+from dataclasses import dataclass, field
+from datetime import datetime, time, timedelta, timezone
+from decimal import Decimal
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pydantic
+import pytest
+
+from oarlock import StateMachine, UsageError, command, query
+from oarlock.library.results import SLICE, draft_of
+from oarlock.machine import Command
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.values.calls import decode_call, encode_call, encode_query, run_query, spec_of
+from tests.older_release import PEER_RELEASES, environment_of
+
+AT_TWO = datetime(2030, 1, 1, tzinfo=timezone(timedelta(hours=2)))
+NOON = time(12, tzinfo=ZoneInfo("Europe/Oslo"))
+
+
+@dataclass(frozen=True)
+class Limits:
+    limit: int = 10
+
+
+@dataclass
+class Account:
+    limits: list[Limits] = field(default_factory=list)
+
+    def __post_init__(self):
+        assert len(self.limits) < 10
+
+
+@dataclass
+class User:
+    name: str
+    password: str
+
+
+@dataclass
+class Public:
+    name: str
+
+
+class Pair(NamedTuple):
+    name: str
+    other: str
+
+
+class Single(msgspec.Struct, array_like=True):
+    name: str
+
+
+class Tagged(msgspec.Struct, tag=True):
+    limit: int = 10
+
+
+class Model(pydantic.BaseModel):
+    limit: int = pydantic.Field(10, alias="Limit")
+    inner: dict[str, Limits] = {}
+
+    @pydantic.computed_field
+    def double(self) -> int:
+        return 2 * self.limit
+
+
+class Ignoring(Model, extra="ignore"):
+    pass
+
+
+class Parsing(Model):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def _old_key(cls, data: Any) -> Any:
+        return {"limit": data["max"]} if "max" in data else data
+
+
+class Color(enum.StrEnum):
+    RED = "red"
+
+
+def machine_of(annotation=None, value=None):
+    """Return an instance of a class whose methods take and return a type, or have no annotations."""
+
+    class Box(StateMachine):
+        @command
+        def put(self, value):
+            self.value = value
+
+        @command
+        def take(self):
+            return self.value
+
+        @query
+        def read(self):
+            return self.value
+
+    if annotation is not None:
+        Box.put.__annotations__["value"] = annotation
+        Box.take.__annotations__["return"] = Box.read.__annotations__["return"] = annotation
+    (box := Box()).value = value
+    return box
+
+
+def apply(box, data, request):
+    (adapter := MachineAdapter(box)).extensions.enable(5)
+    return adapter.apply([Command(1, 1, data, request=request)], 1)[0]
+
+
+def put(annotation, value):
+    box = machine_of(annotation)
+    assert apply(box, encode_call(type(box).put, (value,), {}), True) is None
+    return box.value
+
+
+def read_locally(box):
+    return run_query(box, type(box).read, (), {})
+
+
+def read_remotely(box):
+    spec, call = spec_of(type(box).read), decode_call(encode_query(box, type(box).read, (), {}))
+    return spec.results.decode(draft_of(box.value, spec, call, None, in_slices=True))
+
+
+def take(box, *, is_remote):
+    data = encode_call(type(box).take, (), {})
+    result = apply(box, data, decode_call(data) if is_remote else True)
+    return spec_of(type(box).take).results.decode(result) if is_remote else result
+
+
+READS = [read_locally, read_remotely]
+TAKES = [partial(take, is_remote=False), partial(take, is_remote=True)]
+EXACT = [
+    Decimal("9.50"),
+    (1, "a"),
+    {1},
+    AT_TWO,
+    AT_TWO.astimezone(ZoneInfo("Europe/Oslo")),
+    {"total": Decimal("9.50"), (1, 2): [uuid.UUID(int=1)]},
+    defaultdict(int, ann=1),
+    {"plain": [1, None, b"x"]},
+]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "message"),
+    [
+        (Limits, {"limt": 5}, "in limt, the value would be lost: Limits has no such field"),
+        (Account, {"limits": [{"limt": 5}]}, r"in limits\[0\].limt, the value would be lost"),
+        (Model, {"limt": 5}, "Model has no such field"),
+        (Model, {"Limit": 5}, "Model has no such field"),
+        (Model, {"inner": {"a": {"limt": 5}}}, r"inner\['a'\].limt, .* Limits has no such field"),
+        (Public, User("ann", "x"), "User would become Public: pass Public"),
+        (Single, Pair("ann", "x"), "Pair would become Single"),
+        (dict[str, int], Limits(), "Limits would become dict"),
+        (time, NOON, "a ZoneInfo needs a date"),
+        (object, Decimal("9.50"), "Decimal would become str"),
+        (object, [(1, 2)], "tuple would become list"),
+    ],
+)
+def test_an_argument_that_would_lose_something_is_refused(annotation, value, message):
+    with pytest.raises(UsageError, match=message):
+        put(annotation, value)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Limits, {"limit": 5}),
+        (Limits, dataclasses.make_dataclass("Limits", [("limit", int)])(5)),
+        (Tagged, {"type": "Tagged", "limit": 5}),
+        (Model, Model(Limit=5).model_dump()),
+        (Ignoring, {"limit": 5, "other": 1}),
+        (Parsing, {"max": 5}),
+    ],
+)
+def test_a_record_is_still_built_if_nothing_is_lost_by_mistake(annotation, value):
+    assert (type(built := put(annotation, value)), built.limit) == (annotation, 5)
+
+
+@pytest.mark.parametrize("get", READS + TAKES)
+@pytest.mark.parametrize("value", EXACT, ids=repr)
+def test_a_result_without_an_annotation_is_exact(get, value, caplog):
+    assert repr(get(machine_of(value=value))) == repr(value)
+    assert not caplog.records
+
+
+@pytest.mark.slow
+def test_a_long_list_of_tuples_keeps_them():
+    assert read_remotely(machine_of(value=(rows := [(1,)] * SLICE))) == rows
+
+
+@pytest.mark.parametrize("read", READS)
+@pytest.mark.parametrize("collect", [list, set, lambda rows: defaultdict(list, all=rows)])
+def test_rows_become_tuples(read, collect):
+    from oarlock.machine.encoding.rows import row_class  # The previous release also imports this module.
+
+    value = collect([row_class((("id",), ("name",)))((1, "oar"))])
+    assert read(machine_of(value=value)) == value
+
+
+LOSSY = [
+    (None, Limits(), {"limit": 10}, "Limits would become dict: annotate it as Limits"),
+    (None, {Limits()}, [{"limit": 10}], "Limits|unhashable"),
+    (list[Any], [Color.RED], ["red"], "Color would become str"),
+    (dict[str, int], Limits(), {"limit": 10}, "Limits would become dict"),
+    (time, NOON, time(12), "a ZoneInfo needs a date"),
+    (dict[Limits, datetime], {Limits(): AT_TWO}, {Limits(): AT_TWO}, "would become 2029-12-31 22:00"),
+]
+
+
+@pytest.mark.parametrize("read", READS)
+@pytest.mark.parametrize(("annotation", "value", "converted", "message"), LOSSY)
+def test_the_result_of_a_query_is_refused_if_it_would_change(read, annotation, value, converted, message):
+    with pytest.raises(UsageError, match=message):
+        read(machine_of(annotation, value))
+
+
+@pytest.mark.parametrize("get", TAKES)
+@pytest.mark.parametrize(("annotation", "value", "converted", "message"), LOSSY)
+def test_that_of_a_command_is_converted_with_a_warning(get, annotation, value, converted, message, caplog):
+    assert get(machine_of(annotation, value)) == converted
+    assert "the result of machine_of.<locals>.Box.take" in caplog.text
+
+
+@pytest.mark.parametrize("get", READS + TAKES)
+@pytest.mark.parametrize("value", [User("ann", "hunter2"), {"name": "ann", "password": "hunter2"}])
+def test_a_result_is_still_narrowed_to_its_record(get, value):
+    assert vars(get(machine_of(Public, value))) == {"name": "ann"}
+
+
+IN_PREVIOUS_RELEASE = """
+import sys
+from pathlib import Path
+from tests.machine.values.test_exact_or_refused import *
+
+call, results = eval(Path(sys.argv[1]).read_text())
+box = machine_of()
+decode = spec_of(type(box).take).results.decode
+assert repr([*map(decode, results)]) == repr(EXACT)
+answers = [apply(machine_of(value=each), call, decode_call(call)) for each in EXACT]
+own_call = encode_call(type(box).take, (), {})
+Path(sys.argv[1]).write_text(repr((own_call, answers, repr([*map(decode, answers)]))))
+"""
+
+
+@pytest.mark.peers
+@pytest.mark.parametrize("release", PEER_RELEASES)
+def test_the_previous_release_understands_such_calls_and_results(release, tmp_path, tmp_path_factory):
+    box = machine_of()
+    call, decode = encode_call(type(box).take, (), {}), spec_of(type(box).take).results.decode
+    results = [apply(machine_of(value=each), call, decode_call(call)) for each in EXACT]
+    (path := tmp_path / "exchanged").write_text(repr((call, results)))
+    done = subprocess.run(
+        [sys.executable, "-c", IN_PREVIOUS_RELEASE, path],
+        env=os.environ | environment_of(release, tmp_path_factory),
+        cwd=Path(__file__).parents[3],
+        capture_output=True,
+        text=True,
+    )
+    assert done.returncode == 0, done.stderr
+    their_call, answers, as_they_read = ast.literal_eval(path.read_text())
+    assert repr([*map(decode, answers)]) == as_they_read
+    assert decode(apply(machine_of(value=EXACT[0]), their_call, decode_call(their_call))) == "9.50"
