@@ -43,6 +43,8 @@ from oarlock.machine.values.generics import GenericMachine
 
 T = TypeVar("T")
 
+_BUILT_IN_PACKAGES = ("oarlock.batteries.", "oarlock.library.")
+
 
 class ObjectBackend(Backend):
     """A state in memory, with the class's own `snapshot` and `restore`, derived ones, or none.
@@ -79,7 +81,7 @@ class ObjectBackend(Backend):
         self._writer = None
         if self._loader is not None and self._methods is not None:
             self._writer = StateWriter(self._loader, commands)
-            self.may_omit_state = self._methods.is_derived or not all(map(_is_built_in, machines_in(machine)))
+            self.may_omit_state = _may_omit_state(self._methods)
         self._derived = None if self._methods is None else self._methods.derived
         self._has_loaded = False
         if self._derived is not None:
@@ -250,9 +252,10 @@ class ObjectBackend(Backend):
         return [] if self._methods is None else self._methods.classes()
 
 
-def _is_built_in(machine: StateMachine) -> bool:
-    """Whether a class is one of ours, whose commands only store values that have passed a gate."""
-    return type(machine).__module__.startswith(("oarlock.batteries.", "oarlock.library."))
+def _may_omit_state(methods: SnapshotMethods) -> bool:
+    """Whether the application has a part in the state. Our own commands only store what has passed a gate."""
+    modules = (type(each).__module__ for each in machines_in(methods.machine))
+    return methods.is_derived or not all(each.startswith(_BUILT_IN_PACKAGES) for each in modules)
 
 
 def _check_renames(machine: StateMachine) -> None:

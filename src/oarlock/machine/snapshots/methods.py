@@ -108,7 +108,6 @@ class SnapshotMethods:
             raise UsageError(f"{self.name}.restore: the annotated type cannot be stored: {error}") from None
         self.schema = Schema(type_, subclasses=True)
         self._compare = comparison_for(type_) if has_annotated_dates(type_) else None
-        self._has_models = any(each.is_model for each in with_subclasses(self.codec.tree))
         self.checked: set[type] = set()
         """The model classes already checked for the current snapshot."""
         self.stores_members = True
@@ -290,6 +289,10 @@ class SnapshotMethods:
             with suppress(*ENCODE_ERRORS):
                 return with_text_dates(form)
         return with_zones(form, encoded, self.codec.load, self._compare) or encoded
+
+    @cached_property
+    def _has_models(self) -> bool:
+        return any(each.is_model for each in with_subclasses(self.codec.tree))
 
     def needs_spelling(self, encoded: bytes) -> bool:
         """Whether an encoded state may have a model with an infinity or NaN, which could not be loaded."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any
 
@@ -12,7 +12,7 @@ from oarlock.machine.encoding.records import style_of
 from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
 
 _CONTAINERS = (dict, list, tuple)
-_tree_of = lru_cache(maxsize=1024)(tree_of)
+_tree_of: Callable[[Any], Tree] = lru_cache(maxsize=1024)(tree_of)
 
 
 def unknown_keys(given: Any, built: Any, path: str) -> Iterator[tuple[str, str]]:
