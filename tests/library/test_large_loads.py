@@ -16,6 +16,7 @@ import oarlock
 from oarlock.library.member import safeguards, snapshot_timing
 from oarlock.library.named.state.registry import Registry
 from oarlock.library.named.state.structures import Structures
+from oarlock.machine.backends import objects
 from oarlock.machine.snapshots import cursor, reader
 from oarlock.ready.member import _ReadyReplica
 from oarlock.runtime import snapshot_fetcher
@@ -67,6 +68,8 @@ async def test_a_start_replays_and_verifies_entries_that_it_does_not_keep_in_mem
     tmp_path: Path, ports: PortReservation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(entry_cache, "BYTES_KEPT", 1000)
+    # Only built-in classes drop such entries, but the verification needs a class that can be edited.
+    monkeypatch.setattr(objects, "_may_omit_state", lambda methods: False)
     peers, lines = {"a": f"http://{HOST}:{ports.take()}"}, [f"{number:100}" for number in range(60)]
 
     def member(machine: Any, directory: str) -> oarlock.Replica[Journal]:
