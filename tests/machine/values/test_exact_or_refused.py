@@ -158,11 +158,11 @@ EXACT = [
 @pytest.mark.parametrize(
     ("annotation", "value", "message"),
     [
-        (Limits, {"limt": 5}, "in limt, the value would be lost: Limits has no such field"),
-        (Account, {"limits": [{"limt": 5}]}, r"in limits\[0\].limt, the value would be lost"),
-        (Model, {"limt": 5}, "Model has no such field"),
+        (Limits, {"cap": 5}, "in cap, the value would be lost: Limits has no such field"),
+        (Account, {"limits": [{"cap": 5}]}, r"in limits\[0\].cap, the value would be lost"),
+        (Model, {"cap": 5}, "Model has no such field"),
         (Model, {"Limit": 5}, "Model has no such field"),
-        (Model, {"inner": {"a": {"limt": 5}}}, r"inner\['a'\].limt, .* Limits has no such field"),
+        (Model, {"inner": {"a": {"cap": 5}}}, r"inner\['a'\].cap, .* Limits has no such field"),
         (Public, User("ann", "x"), "User would become Public: pass Public"),
         (Single, Pair("ann", "x"), "Pair would become Single"),
         (dict[str, int], Limits(), "Limits would become dict"),
