@@ -105,7 +105,7 @@ def test_caches_and_attributes_that_no_command_uses_keep_their_changes(make: typ
 
     def query() -> int:
         bank.hits += 1
-        return bank.memo.setdefault("ann", bank.balances["ann"])
+        return bank.memo.setdefault("ann", bank.balances.get("ann", 0))
 
     ask(adapter, query)
     assert (bank.hits, bank.memo, bank.balances) == (1, {"ann": 0}, {"bob": 1})
@@ -124,6 +124,37 @@ def test_a_query_fails_if_its_change_cannot_be_undone(name: str, query: Any) -> 
     with pytest.raises(UsageError, match=f"changed {name}, which commands use, and that cannot be undone"):
         ask(adapter, lambda: query(bank))
     assert f"|{name}" in state_sums(adapter), "the majority is to repair this member"
+
+
+@pytest.mark.parametrize("make", [Bank, Branch])
+def test_an_undo_covers_the_flags_and_caches_that_the_query_has_set(make: type) -> None:
+    adapter = member(machine := make())
+    bank = getattr(machine, "bank", machine)
+
+    def query() -> int:
+        if not (bank.hits or bank.memo or hasattr(machine, "is_built")):
+            bank.recent["ann"] = 3
+            bank.hits = bank.memo["built"] = machine.is_built = 1
+        return len(bank.recent)
+
+    assert [ask(adapter, query), ask(adapter, query)] == [3, 3]
+    assert vars(bank) == vars(Bank())
+
+
+def test_nothing_is_undone_if_a_flag_would_stay() -> None:
+    adapter = member(bank := Bank())
+    bank.built = {"bob"}
+
+    def query() -> int:
+        if "ann" not in bank.built:
+            bank.recent["ann"] = 3
+            bank.built.add("ann")
+        return len(bank.recent)
+
+    with pytest.raises(UsageError, match=r"changed recent, which commands use, .* the size of built"):
+        ask(adapter, query)
+    assert ask(adapter, query) == 3
+    assert "|recent" in state_sums(adapter), "the majority is to repair this member"
 
 
 def test_an_attribute_that_queries_change_has_a_member_repaired_only_once() -> None:
@@ -148,7 +179,8 @@ def test_a_command_that_computes_names_makes_no_query_fail() -> None:
             getattr(self, table)[key] = 1
 
     adapter = member(machine := Generic())
-    ask(adapter, lambda: (machine.stock.setdefault("sail", 0), machine.asked.append("oar")))
+    ask(adapter, lambda: machine.stock.setdefault("sail", 0))
+    ask(adapter, lambda: machine.asked.append("oar"))
     assert (machine.stock, machine.asked) == ({"oar": 1}, ["sail", "oar"])
 
 

@@ -3,6 +3,9 @@
 A query runs on one member, so its changes would make later commands have other effects there. Looking for
 them costs time in every query. So only the attributes themselves and the sizes of plain containers are
 compared, and nothing inside them.
+
+A query's changes belong together, like a table and the flag that says that it is built. So either all of
+them are undone, including those to caches and local attributes, or none is.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from operator import is_
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from oarlock.errors import UsageError
 from oarlock.machine.declare import StateMachine
@@ -29,6 +32,14 @@ _CONTAINERS = (dict, list, set)
 _ABSENT = object()
 _Outline = tuple[dict[str, Any], dict[str, int]]
 """What is cheap to see of a state machine: its attributes, and the sizes of those that are containers."""
+
+
+class _Change(NamedTuple):
+    """An attribute that a query has changed, with the path and the former outline of its state machine."""
+
+    path: str
+    name: str
+    before: _Outline
 
 
 class QueryChanges:
@@ -56,7 +67,8 @@ class QueryChanges:
         annotated = {path: each for path, each in parts_by_path(machine).items() if is_annotated(each)}
         owners = {"": machine, **parts, **annotated}
         self._owners, self._surprises, self._can_repair = owners, surprises, can_repair
-        self._ignored = {path: _caches_and_internals(owner) for path, owner in owners.items()}
+        self._caches = {path: caches_of(type(owner)) for path, owner in owners.items()}
+        self._internals = {path: _internals_of(owner) for path, owner in owners.items()}
         self._commands = commands
         self._local: set[str] = set()
         """The local attributes, by the paths under which they are stored, such as "till.memo"."""
@@ -69,36 +81,49 @@ class QueryChanges:
         try:
             return query()
         finally:
-            problems: list[str] = []
+            changes: list[_Change] = []
             for (path, owner), before in zip(self._owners.items(), outlines, strict=True):
                 if not _is_unchanged(owner, before):
-                    problems += self._settle(path, before)
-            if problems:
-                raise UsageError(problems[0])
+                    names = _changed_names(owner, before) - self._internals[path]
+                    changes += [_Change(path, name, before) for name in sorted(names)]
+            if changes:
+                self._settle(changes)
 
-    def _settle(self, path: str, before: _Outline) -> list[str]:
-        """Undo the changes to one state machine, or make them local. Describe those that need an error."""
-        owner, commands, problems = self._owners[path], self._commands, []
-        for name in sorted(_changed_names(owner, before) - self._ignored[path]):
-            if commands is not None and not commands.could_use(name):
+    def _settle(self, changes: list[_Change]) -> None:
+        """Undo a query's changes if commands may depend on one of them, or else keep them."""
+        stored = [(path, name) for path, name, _ in changes if name not in self._caches[path]]
+        shared = [(path, name) for path, name in stored if self._commands_could_use(name)]
+        self._touched.update(shared)
+        if not self._can_repair:
+            self._local.update(self._stored(path, name) for path, name in shared)
+        lasting = [each for each in changes if not _can_undo(each)]
+        if shared and not lasting:
+            for change in changes:
+                _undo(self._owners[change.path], change)
+            return
+        # A command that computes names could use any attribute, which is no reason to fail a query.
+        named = [(path, name) for path, name in shared if self._commands_name(name)]
+        for path, name in stored:
+            if (path, name) not in named:
                 self._make_local(path, name)
-                continue
-            self._touched.add((path, name))
-            if not self._can_repair:
-                self._local.add(self._stored(path, name))
-            if _undo(owner, name, before):
-                continue
-            # A command that computes names could use any attribute, which is no reason to fail a query.
-            if commands is not None and (name in commands.uses.assigned or commands.uses.mentions([name])):
-                problems.append(
-                    f"the query has changed {_label(path, name)}, which commands use, and that cannot be "
-                    "undone: move the change to a command. If the attribute is not state, "
-                    f"{declare_cache(type(owner), name)}"
-                )
-                self._surprises[f"{path}.{name}"] = problems[-1].replace("the query", "a query", 1)
-            else:
-                self._make_local(path, name)
-        return problems
+        if named:
+            self._fail(*named[0], lasting[0])
+
+    def _commands_could_use(self, name: str) -> bool:
+        return self._commands is None or self._commands.could_use(name)
+
+    def _commands_name(self, name: str) -> bool:
+        commands = self._commands
+        return commands is not None and (name in commands.uses.assigned or commands.uses.mentions([name]))
+
+    def _fail(self, path: str, name: str, lasting: _Change) -> None:
+        problem = (
+            f"query has changed {_label(path, name)}, which commands use, and that cannot be undone, because "
+            f"the size of {_label(lasting.path, lasting.name)} cannot be restored: move the change to a "
+            f"command. If {name} is not state, {declare_cache(type(self._owners[path]), name)}"
+        )
+        self._surprises[f"{path}.{name}"] = f"a {problem}"
+        raise UsageError(f"the {problem}")
 
     def note_outvoted(self, keys: Sequence[SumKey]) -> None:
         """Stop comparing the differing attributes that queries have changed, perhaps deep inside, too."""
@@ -136,12 +161,11 @@ def _covers(key: SumKey, attribute: str) -> bool:
     return f"{key.path}.".startswith(f"{attribute}.")
 
 
-def _caches_and_internals(machine: StateMachine) -> frozenset[str]:
-    """Return the attributes that a query may change. The queries of a battery maintain its internals."""
-    caches = caches_of(type(machine))
+def _internals_of(machine: StateMachine) -> frozenset[str]:
+    """Return the attributes that the queries of a battery maintain."""
     if not issubclass(type(machine), CopyOnWriteMachine):
-        return caches
-    return caches.union(vars(machine).keys() - own_attributes(machine))
+        return frozenset()
+    return frozenset(vars(machine).keys() - own_attributes(machine) - caches_of(type(machine)))
 
 
 def _label(path: str, name: str) -> str:
@@ -177,23 +201,28 @@ def _differ(one: Any, other: Any) -> bool:
     return one is not other and not is_equal_scalar
 
 
-def _undo(machine: StateMachine, name: str, before: _Outline) -> bool:
-    """Give an attribute its former value, and return whether that has worked.
+def _can_undo(change: _Change) -> bool:
+    """Only a dictionary knows which of its items are the newest. A list may have grown at any position."""
+    values, sizes = change.before
+    if not (size := sizes.get(change.name)):
+        return True
+    value = values[change.name]
+    return len(value) >= size if issubclass(type(value), dict) else len(value) == size
 
-    Only a dictionary knows which of its items are the newest. A list may have grown at any position.
-    """
-    values, sizes = before
+
+def _undo(machine: StateMachine, change: _Change) -> None:
+    """Give an attribute its former value."""
+    _, name, (values, sizes) = change
     if name not in values:
         del vars(machine)[name]
-        return True
+        return
     value = vars(machine)[name] = values[name]
     if (size := sizes.get(name)) is None:
-        return True
+        return
     if not size:
         value.clear()
-    for _ in range(len(value) - size if issubclass(type(value), dict) else 0):
+    for _ in range(len(value) - size):
         if type(value) in (dict, defaultdict, Counter):
             value.popitem()
         else:  # Its `popitem` may follow an order of its own.
             del value[next(reversed(dict.keys(value)))]
-    return len(value) == size
