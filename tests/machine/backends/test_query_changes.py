@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable
 from decimal import Decimal
+from operator import attrgetter
 from typing import Any
 
 import pytest
@@ -182,6 +183,22 @@ def test_a_command_that_computes_names_makes_no_query_fail() -> None:
     ask(adapter, lambda: machine.stock.setdefault("sail", 0))
     ask(adapter, lambda: machine.asked.append("oar"))
     assert (machine.stock, machine.asked) == ({"oar": 1}, ["sail", "oar"])
+
+
+def test_a_command_that_computes_the_names_of_other_objects_leaves_local_attributes_alone() -> None:
+    class Sales(StateMachine):
+        def __init__(self) -> None:
+            self.orders: list[Any] = []
+            self.counted = 0
+
+        @command
+        def edit(self, field: str, value: int) -> None:
+            setattr(self.orders[0], field, value)
+            self.orders.sort(key=attrgetter(field))
+
+    adapter = member(sales := Sales())
+    ask(adapter, lambda: setattr(sales, "counted", 1))
+    assert sales.counted == 1
 
 
 def test_the_internals_of_a_battery_are_left_alone() -> None:

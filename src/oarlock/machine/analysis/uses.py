@@ -278,6 +278,10 @@ class Uses:
     def mentions(self, names: Iterable[str]) -> bool:
         return not self._loads.keys().isdisjoint(names)
 
+    def applies_to_self(self, names: Iterable[str]) -> bool:
+        """Whether one of the names is used as in `vars(self)` or `self.__dict__`."""
+        return any(_is_applied_to_self(load) for name in names for load in self._loads.get(name, ()))
+
     def only_reads(self, name: str, value: Any) -> bool:
         """Whether no use of a name can change the value that it has now, or pass it on."""
         return all(_is_read(place, [value]) for place in self._loads.get(name, ()))
@@ -295,6 +299,12 @@ class Uses:
     def consults(self, name: str) -> bool:
         """Whether the functions may depend on what a value holds, unlike in `self.bus.publish(event)`."""
         return not all(map(_is_discarded, self._loads.get(name, ())))
+
+
+def _is_applied_to_self(load: _Place) -> bool:
+    if load.step.opname in _ATTRIBUTE_LOADS and load.moved(-1).step.argval == "self":
+        return True
+    return load.moved(1).step.argval == "self" and load.moved(2).step.opname not in _ATTRIBUTE_LOADS
 
 
 def _has_unique_operand(test: _Place, scope: dict[str, Any]) -> bool:

@@ -110,7 +110,7 @@ class QueryChanges:
             self._fail(*named[0], lasting[0])
 
     def _commands_could_use(self, name: str) -> bool:
-        return self._commands is None or self._commands.could_use(name)
+        return self._commands is None or self._commands_name(name) or self._commands.computes_own_names()
 
     def _commands_name(self, name: str) -> bool:
         commands = self._commands

@@ -121,6 +121,10 @@ class Changes:
     def could_read(self, name: str) -> bool:
         return self.uses.mentions([name, *_REFLECTION, *_INDIRECTION])
 
+    def computes_own_names(self) -> bool:
+        """Whether the code visibly reaches attributes of `self` without naming them."""
+        return self.uses.applies_to_self([*_REFLECTION, *_INDIRECTION])
+
     def could_use(self, name: str) -> bool:
         return name in self.uses.assigned or self.could_read(name)
 
