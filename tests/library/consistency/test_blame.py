@@ -13,6 +13,7 @@ from oarlock.library.consistency.blame import Blame
 from oarlock.library.consistency.checksum_messages import ResultChecksums
 from oarlock.machine import Command
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.snapshots.state_sums import SumKey
 from oarlock.machine.values.calls import encode_call
 from oarlock.monitoring.metrics import member_metrics
 from oarlock.raft import NodeId
@@ -66,7 +67,7 @@ def refused_after(history: str) -> list[str]:
                 each.apply([Command(index, 1, encode_call(getattr(Tickets, step), (), {}))], index)
             sums = other.fingerprints.between(index, index) or b""
             blame.note_results({NodeId(2): [ResultChecksums(index, sums)]})
-    blame.refuse_cause()
+    blame.refuse_cause([SumKey("", "codes")])
     return list(own.commands.refused)
 
 
@@ -81,6 +82,8 @@ def refused_after(history: str) -> list[str]:
         ("give_away ! where !", []),
         ("where = where give_away !", []),
         ("reserve where !", []),
+        ("give_away where !", []),
+        ("where buy !", ["buy"]),
     ],
 )
 def test_only_a_command_whose_results_show_the_cause_is_blamed(history: str, refused: list[str]) -> None:

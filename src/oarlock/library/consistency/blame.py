@@ -10,21 +10,24 @@ that returns a set as a list has different results, and does no harm.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from oarlock.library.consistency.checksum_messages import ResultChecksums
 from oarlock.library.consistency.randomness_in_commands import HOW_TO_EXEMPT
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.analysis.contents import is_known_library
+from oarlock.machine.analysis.contents import Program, is_known_library
+from oarlock.machine.analysis.reach import Reach
+from oarlock.machine.analysis.uses import Uses
 from oarlock.machine.declare import options_of
 from oarlock.machine.fingerprints import conflicts
+from oarlock.machine.snapshots.state_sums import SumKey
 from oarlock.raft import NodeId
 
 _log = logging.getLogger("oarlock.library")
 
 
 class Blame:
-    """Blames the first command whose results differed between equal states and different ones."""
+    """Of the commands that use an attribute that differs, blames the first whose results differed."""
 
     def __init__(self, adapter: MachineAdapter) -> None:
         self._adapter = adapter
@@ -37,6 +40,7 @@ class Blame:
         self._equal_at = 0
         self._differing_at = 0
         """The first index after `_equal_at` at which the states differed, or 0."""
+        self._uses: dict[str, Uses] = {}
 
     def note_results(self, received: Mapping[NodeId, Collection[ResultChecksums]]) -> None:
         """Compare the results that have arrived, as far as this member has applied the log."""
@@ -67,22 +71,23 @@ class Blame:
         if index > self._equal_at:
             self._differing_at = min(index, self._differing_at or index)
 
-    def refuse_cause(self) -> None:
+    def refuse_cause(self, differing: Sequence[SumKey]) -> None:
         """Refuse new calls of the command that has left the states without a majority, if that is known."""
         commands = self._adapter.commands
-        if (name := self._cause()) is None or name in commands.refused:
+        if (name := self._cause(differing)) is None or name in commands.refused:
             return
         refusal = (
-            f"the command {name} is refused, because it is not deterministic: it had different results at "
-            f"index {self._suspects[name]}, and has left no majority of the members with the same state. "
-            f"Correct the command, and restart the members. To allow it, declare it with {HOW_TO_EXEMPT}"
+            f"the command {name} is refused, because it had different results at index "
+            f"{self._suspects[name]}, and no majority of the members has the same state. This command is not "
+            "deterministic, or reads what such a command has stored. Correct that, and restart the members. "
+            f"To allow the command, declare it with {HOW_TO_EXEMPT}"
         )
         _log.error("%s", refusal)
         commands.refused |= {
             each: refusal for each, command in commands.by_name.items() if command.name == name
         }
 
-    def _cause(self) -> str | None:
+    def _cause(self, differing: Sequence[SumKey]) -> str | None:
         adapter, commands = self._adapter, self._adapter.commands.by_name
         if not adapter.execution.replay_runs_code or adapter.replaced_at > self._equal_at:
             return None  # The states may have differed in the snapshot that this member has loaded.
@@ -94,9 +99,23 @@ class Blame:
         suspects = [
             (first, name)
             for name, first in self._suspects.items()
-            if first <= self._differing_at and name not in self._harmless
+            if first <= self._differing_at and name not in self._harmless and self._touches(name, differing)
         ]
-        if not suspects or (name := min(suspects)[1]) not in commands:
+        if not suspects:
             return None
+        name = min(suspects)[1]
         # A battery's command only shows what another command has done.
         return None if is_known_library(commands[name].method.__module__) else name
+
+    def _touches(self, name: str, differing: Sequence[SumKey]) -> bool:
+        """Whether a command may use an attribute that differs. A checksum of a whole part may hide any."""
+        if (command := self._adapter.commands.by_name.get(name)) is None:
+            return False
+        if is_known_library(command.method.__module__):  # `Reach` only reads the application's code.
+            return True
+        if name not in self._uses:
+            classes = [type(each) for each in (self._adapter.backend.machine, *self._adapter.parts)]
+            self._uses[name] = Reach(Program(classes), [command.method, *classes]).uses()
+        uses, names = self._uses[name], {each for key in differing for each in key.path.split(".")}
+        is_named = uses.mentions(names) or not uses.assigned.isdisjoint(names)
+        return is_named or any(key.column is None for key in differing)

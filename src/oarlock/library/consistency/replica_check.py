@@ -554,7 +554,7 @@ class ReplicaCheck:
         elif not self._sources and rules.has_final_state(configuration, own, stated, differing, latest):
             self._note_final()
         elif not self._sources and rules.is_lasting_dispute(configuration, stated, latest):
-            self._blame.refuse_cause()
+            self._blame.refuse_cause(differing)
 
     def _member_to_adopt_from(
         self,
