@@ -26,6 +26,12 @@ def new_id() -> str:
     return uuid4().hex
 
 
+def given_or_today(day: date | None = None) -> date:
+    if day is None:
+        day = date.today()
+    return day
+
+
 @dataclass
 class Order:
     today: date
@@ -108,6 +114,10 @@ class Careless(oarlock.StateMachine):
         self.by_function()
 
     @oarlock.command
+    def by_fallback(self, at: float | None = None) -> float:
+        return at or time.time()
+
+    @oarlock.command
     def by_pop(self) -> str:
         return self.spare.pop()
 
@@ -171,6 +181,14 @@ class Doubtful(oarlock.StateMachine):
         random.seed(seed)
         return random.random()
 
+    def _note(self, name: str | None = None) -> None:
+        self.seen[name or new_id()] = 0.0
+
+    @oarlock.command
+    def given(self, name: str, day: date) -> date:
+        self._note(name)
+        return given_or_today(day)
+
     @oarlock.command
     def named(self, clock: str) -> bool:
         return clock == repr(time.time_ns)
@@ -225,6 +243,7 @@ def test_each_certain_way_to_a_source_is_refused() -> None:
         "by_factory": "uuid.uuid4()",
         "by_property": "time.time_ns()",
         "by_command": "uuid.uuid4()",
+        "by_fallback": "time.time()",
         "by_pop": "the order of the set spare",
         "by_first": "the order of the set free",
     }
@@ -260,6 +279,8 @@ async def test_a_doubt_is_only_a_warning(caplog) -> None:
         ("measured", "time.monotonic_ns()"),
         ("seeded", "random.seed()"),
         ("seeded", "random.random()"),
+        ("given", "uuid.uuid4()"),
+        ("given", "datetime.date.today()"),
         ("named", "time.time_ns()"),
     }
 

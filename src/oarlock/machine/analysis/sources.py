@@ -15,7 +15,13 @@ from typing import Any, NamedTuple
 from oarlock.machine.analysis.contents import Program, globals_of, loaded_module, package_of
 from oarlock.machine.analysis.randomness import is_source_name
 from oarlock.machine.analysis.reach import default_factories
-from oarlock.machine.analysis.uses import Reference, classes_called_in, codes_in, references_in
+from oarlock.machine.analysis.uses import (
+    Reference,
+    classes_called_in,
+    codes_in,
+    fallback_lines,
+    references_in,
+)
 from oarlock.machine.annotations import attribute_hints
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.records import Record, style_of
@@ -55,7 +61,9 @@ def sources_from(function: Any, program: Program, machine: Any = None) -> list[S
     sources: list[Source] = []
     callees = [*_callees_behind(function, program, is_method=machine is not None)]
     for callee in callees:
-        for found in _findings_in(callee, program, machine):
+        # A helper may only use a source for callers that give no value. A command's caller can be anybody.
+        optional = set() if callee is callees[0] else fallback_lines(callee.function)
+        for found in _findings_in(callee, program, machine, optional):
             if isinstance(found, Source):
                 sources.append(found)
             elif found not in callees:
@@ -67,7 +75,9 @@ def sources_from(function: Any, program: Program, machine: Any = None) -> list[S
     ]
 
 
-def _findings_in(callee: _Callee, program: Program, machine: Any) -> Iterator[Source | _Callee]:
+def _findings_in(
+    callee: _Callee, program: Program, machine: Any, skipped: set[int]
+) -> Iterator[Source | _Callee]:
     function, code = callee.function, callee.function.__code__
     values: dict[str, Any] = {_SELF: machine}
 
@@ -77,6 +87,8 @@ def _findings_in(callee: _Callee, program: Program, machine: Any) -> Iterator[So
 
     own = {code.co_varnames[0]: _SELF} if callee.is_method and code.co_argcount else {}
     for reference in references_in(function, path_of, own):
+        if reference.line in skipped:
+            continue
         path, place = reference.path, f"{code.co_filename}:{reference.line}"
         if name := _set_picked_from(reference, machine):
             yield Source(f"the order of the set {name}", place, is_certain=True)

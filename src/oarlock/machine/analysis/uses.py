@@ -12,6 +12,7 @@ from __future__ import annotations
 import builtins
 import dis
 import enum
+import inspect
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -186,6 +187,15 @@ def references_in(
                 path = module = step.argval
             elif step.opname == "IMPORT_FROM":
                 path = f"{module}.{step.argval}"
+
+
+def fallback_lines(function: FunctionType) -> set[int]:
+    """Return each line that tests a parameter with the default None, as in `at or now()`, and the next."""
+    parameters = inspect.signature(function).parameters.values()
+    optional, steps = {each.name for each in parameters if each.default is None}, steps_of(function.__code__)
+    loads = (step for step in steps if step.opname.startswith("LOAD_FAST") and step.argval in optional)
+    tests = {*map(_line_of, loads)} & {_line_of(step) for step in steps if "_IF_" in step.opname}
+    return {each for line in tests if line is not None for each in (line, line + 1)}
 
 
 def _follows_next_of_iter(place: _Place) -> bool:
