@@ -88,7 +88,15 @@ def test_a_change_is_undone_and_the_attribute_is_still_compared(make: type, quer
     ask(adapter, lambda: query(bank))
     assert vars(bank) == vars(Bank())
     assert state_sums(adapter) == sums
+
+
+def test_only_an_undone_assignment_is_reported() -> None:
+    adapter = member(bank := Bank())
+    ask(adapter, lambda: bank.balances["ann"])
     assert not adapter.backend.surprises
+    ask(adapter, lambda: setattr(bank, "log", []))
+    [warning] = adapter.backend.surprises.values()
+    assert "a query assigns the attribute log, which commands use" in warning
 
 
 def test_a_query_keeps_its_result_or_its_exception() -> None:

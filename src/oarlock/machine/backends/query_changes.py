@@ -99,6 +99,8 @@ class QueryChanges:
         lasting = [each for each in changes if not _can_undo(each)]
         if shared and not lasting:
             for change in changes:
+                if (change.path, change.name) in shared:
+                    self._warn_of_assignment(change)
                 _undo(self._owners[change.path], change)
             return
         # A command that computes names could use any attribute, which is no reason to fail a query.
@@ -108,6 +110,17 @@ class QueryChanges:
                 self._make_local(path, name)
         if named:
             self._fail(*named[0], lasting[0])
+
+    def _warn_of_assignment(self, change: _Change) -> None:
+        """Unlike a key that a `defaultdict` adds, an assignment is deliberate, and may be relied on."""
+        path, name, (values, _) = change
+        owner = self._owners[path]
+        if vars(owner).get(name, _ABSENT) is not values.get(name, _ABSENT):
+            self._surprises.setdefault(
+                f"{path}.{name}",
+                f"a query assigns the attribute {_label(path, name)}, which commands use, so the member "
+                f"undoes that each time: move it to a command, or {declare_cache(type(owner), name)}",
+            )
 
     def _commands_could_use(self, name: str) -> bool:
         return self._commands is None or self._commands_name(name) or self._commands.computes_own_names()
