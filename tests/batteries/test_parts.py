@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
@@ -318,19 +317,7 @@ async def test_the_commands_of_a_replaced_part_are_refused(in_session: bool) -> 
                 await part.submit(*call)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("in_session", [False, True])
-async def test_a_command_in_flight_for_a_replaced_part_is_not_acknowledged(in_session: bool) -> None:
-    place = {"name": "a", "data_dir": None, "initial_cluster": {"a": unused_url()}}
-    async with oarlock.Replica(store := Renewing(), **place, request_timeout=PATIENCE) as replica:
-        caller, original = await replica.session() if in_session else replica, store.prices
-        await caller.submit(original.set, "oar", 1)
-        with pytest.raises(UsageError, match="ran, but a method has replaced the part prices"):
-            await asyncio.gather(caller.submit(store.renew, "prices"), caller.submit(original.set, "oar", 2))
-    assert (original.copy(), store.prices.copy()) == ({"oar": 2}, {})  # as on a member of 0.6
-
-
-def test_from_level_4_such_a_command_changes_the_new_part_as_on_a_restarted_member() -> None:
+def test_a_command_in_flight_for_a_replaced_part_changes_the_new_part_as_after_a_restart() -> None:
     def apply(adapter: MachineAdapter, data: bytes) -> Any:
         index = adapter.applied_index + 1
         return adapter.apply([Command(index, 1, data, True)], index)[0]

@@ -261,7 +261,7 @@ def test_only_a_command_on_the_leader_can_write() -> None:
             with engine(self).begin() as connection:
                 connection.exec_driver_sql(ANN)
 
-    with pytest.raises(CommandFailed, match=r"cannot write yet.*upgrade\(\)"):
+    with pytest.raises(CommandFailed, match=r"cannot write yet.*converts by itself"):
         Member(Old()).submit(Old.add)
     with pytest.raises(UsageError, match="only a command can change"):
         relate(engine(leader_for(relate).machine))
