@@ -53,6 +53,11 @@ class Shop(oarlock.SqliteMachine):
         sql = "insert into orders values (?, ?) returning *"
         return float(self.db.execute(sql, (key, number)).fetchone()[1])
 
+    @oarlock.command
+    def large(self, key: str, number: int) -> float:
+        self.db.execute("update parts set amount = amount where ? = x''", (bytes(600_000),))
+        return self.whole(key, number)
+
     def _total(self, key: str) -> float:
         return self.db.execute("select total from orders where key = ?", (key,)).fetchone()[0]
 

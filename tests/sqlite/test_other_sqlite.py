@@ -223,6 +223,15 @@ def test_a_member_that_returns_with_the_old_version_takes_a_snapshot(shops: Shop
     shops.check_totals()
 
 
+def test_large_writes_of_bound_values_halt_no_member_of_a_mixed_cluster(shops: Shops) -> None:
+    shops.start("abc", OLD)
+    shops.stop("c")
+    shops.start("c", NEW)
+    shops.load("c", "whole " * 20 + "large")
+    shops.running["c"].ask("rest")
+    shops.check_ledger()
+
+
 def test_members_that_have_all_crashed_do_not_wait_for_each_other(shops: Shops) -> None:
     shops.start("abc", OLD)
     shops.load("a", "counted")

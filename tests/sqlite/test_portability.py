@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 import oarlock
-from tests.sqlite.members import Leader, Script
+from oarlock.machine.ports import TakesLong, run_steps
+from tests.sqlite.members import Follower, Leader, Script
 
 
 class Shop(Script):
@@ -61,3 +64,17 @@ def test_bound_values_and_reads_go_on(leader: Leader) -> None:
     writes = ["insert into users values (1)", "insert into log (total) values (0.5)"]
     assert leader.run(*writes, "update log set at = 'sum('", "select round(cents) from revenue") == [[1.0]]
     assert not leader.adapter.backend.statement_log.may_differ(leader.log[-1].data)
+
+
+@pytest.mark.parametrize("applied", [0, 1, 2])
+@pytest.mark.parametrize(("value", "differs"), [("0.5", False), ("round(0.5)", True)])
+def test_a_large_transaction_is_judged_by_its_statements(value: str, differs: bool, applied: int) -> None:
+    leader = Leader(Shop())
+    leader.run("insert into users values (1)")
+    follower, before = Follower(Shop()).follow(leader), len(leader.log)
+    filler = f"update log set at = '{'x' * 200_000}"
+    leader.run(filler + "1'", filler + "2'", f"insert into log (total) values ({value})", filler + "3'")
+    log = follower.follow(leader, applied).adapter.backend.statement_log
+    with pytest.raises(TakesLong) as long:
+        run_steps(log.examine(leader.log[before + applied :]))
+    assert bool(asyncio.run(long.value.beside(asyncio.to_thread))) == differs

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
+from itertools import chain
 
 import msgspec
 
@@ -13,21 +14,23 @@ from oarlock.errors import IncompatibleCode
 from oarlock.machine.backends.base import Upgrades
 from oarlock.machine.backends.entries import (
     EXECUTED_PREFIX,
+    FRAGMENT_PREFIX,
     Diverged,
     Effects,
     Executed,
     Subject,
     decode_executed,
+    decode_fragment,
 )
 from oarlock.machine.execution.causes import text_of
-from oarlock.machine.ports import InThread, TakesLong
+from oarlock.machine.ports import Command, InThread, Steps, TakesLong
 from oarlock.machine.versions import at_version
 from oarlock.sqlite.connection import disk_failure
 from oarlock.sqlite.drafts import Draft
 from oarlock.sqlite.interrupter import Interrupter
 from oarlock.sqlite.migrations import run_upgrade
-from oarlock.sqlite.portability import DEFINITIONS, portability_of
-from oarlock.sqlite.recording import frames_in, statements_of
+from oarlock.sqlite.portability import DEFINITIONS, Portability, portability_of
+from oarlock.sqlite.recording import FRAGMENT_BYTES, frames_in, statements_of
 from oarlock.sqlite.spool import Spool
 from oarlock.sqlite.store import Store
 from oarlock.sqlite.upgrade_checksums import record_of
@@ -105,8 +108,37 @@ class SqliteLog:
         entry = decode_executed(command)
         if entry.fragment_bytes:  # Reading so large a transaction would block the member.
             return True
-        portability = portability_of(tuple(self._store.copy.execute(DEFINITIONS, ())))
-        return any(portability.function_in(sql) for each in frames_in(None, entry.body) for sql in each.texts)
+        return _has_function(self._portability(), None, entry.body)
+
+    def examine(self, commands: Sequence[Command]) -> Steps:
+        """Confirm `may_differ` for the last entry. Return that entry, or nothing if it is portable."""
+        entry = decode_executed(commands[-1].data)
+
+        async def beside(in_thread: InThread) -> list[object]:
+            differs = await in_thread(self._differs_in_full, self._portability(), entry, commands)
+            return [entry] if differs else []
+
+        return (yield TakesLong(beside)) if entry.fragment_bytes else [entry]
+
+    def _portability(self) -> Portability:
+        return portability_of(tuple(self._store.copy.execute(DEFINITIONS, ())))
+
+    def _differs_in_full(self, portability: Portability, entry: Executed, batch: Sequence[Command]) -> bool:
+        """Some fragments may have been applied already. The others are in the batch."""
+        applied_bytes = entry.fragment_bytes
+        pending: list[bytes] = []
+        for each in reversed(batch):
+            if applied_bytes and each.data.startswith(FRAGMENT_PREFIX):
+                applied_bytes, data = decode_fragment(each.data)
+                pending.append(data)
+        applied = () if self.fragments is None else self.fragments.chunks(applied_bytes, FRAGMENT_BYTES)
+        try:
+            spool = Spool(self._store.copy.directory)
+            for data in chain(applied, reversed(pending)):
+                spool.append(data)
+            return spool.size != entry.fragment_bytes or _has_function(portability, spool, entry.body)
+        except OSError:  # A snapshot is right in any case.
+            return True
 
     def add_fragment(self, offset: int, data: bytes, term: int) -> None:
         try:
@@ -169,3 +201,7 @@ class SqliteLog:
         )
         error.difference = difference
         return error
+
+
+def _has_function(portability: Portability, fragments: Spool | None, body: bytes) -> bool:
+    return any(portability.function_in(sql) for each in frames_in(fragments, body) for sql in each.texts)

@@ -130,7 +130,7 @@ class SqliteVersions:
         """Raise `Diverged` before any of the entries is applied, if one may compute other values here."""
         runtime, own = self._runtime, self._backend.engine
         self._note_leader()
-        for command in commands:
+        for count, command in enumerate(commands, 1):
             if self._of_terms.get(command.term) == own or self._is_accepted(command):
                 continue
             is_early = command.index > self._stored_until and self._awaits_report()
@@ -140,7 +140,8 @@ class SqliteVersions:
                 continue
             if is_early:
                 yield TakesLong(self._wait_for_report)
-            if self._may_be_foreign(command) and runtime.others:
+            is_foreign = self._may_be_foreign(command) and runtime.others
+            if is_foreign and (yield from self._statements.examine(commands[:count])):
                 error = Diverged(
                     f"the entry at index {command.index} may have been logged with another SQLite, and {own} "
                     "could compute other values from it. This member takes the state of one that has applied "
