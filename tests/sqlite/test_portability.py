@@ -45,6 +45,9 @@ def leader() -> Leader:
         ("insert into main.'checked' values (1)", "round"),
         ("insert into indexed_ values (1)", "round"),
         ("delete from users", "round"),
+        ("insert into log (at) values (unixepoch('now', 'SUBSEC'))", "unixepoch"),
+        ("insert into log (at) values (strftime('%F', 'now'))", "strftime"),
+        ("create view parsed as select jsonb_extract(at, '$') from log", "jsonb_extract"),
         ("create view mean as select total(id) from users", "total"),
     ],
 )
@@ -62,6 +65,7 @@ def test_a_write_with_a_differing_function_undoes_its_command(
 
 def test_bound_values_and_reads_go_on(leader: Leader) -> None:
     writes = ["insert into users values (1)", "insert into log (total) values (0.5)"]
+    writes.append("update log set at = strftime('%Y-%m-%d %H:%M:%f', 'now', '+1 day')")
     assert leader.run(*writes, "update log set at = 'sum('", "select round(cents) from revenue") == [[1.0]]
     assert not leader.adapter.backend.statement_log.may_differ(leader.log[-1].data)
 

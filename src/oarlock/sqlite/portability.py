@@ -6,6 +6,7 @@ doubt, a statement is not portable: it counts as using a table or a view as soon
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from functools import lru_cache
 from itertools import pairwise
@@ -21,8 +22,12 @@ _FUNCTIONS = frozenset({
     *("json_array", "json_object", "json_quote", "json_group_array", "json_group_object"),
     *("json_insert", "json_replace", "json_set"),
     *("concat", "concat_ws", "string_agg", "unhex", "octet_length", "timediff"),  # Version 3.40 lacks these.
-    *("if", "unistr", "unistr_quote", "json_pretty", "jsonb"),
+    *("if", "unistr", "unistr_quote", "json_pretty", "json_error_position"),
 })  # fmt: skip
+_DATE_FUNCTIONS = {"date", "time", "datetime", "julianday", "unixepoch", "strftime"}
+_NEW_MODIFIERS = {"'subsec'", "'subsecond'", "'ceiling'", "'floor'"}
+"""Version 3.40 returns NULL for these, and for a format that `_OLD_FORMAT` does not match."""
+_OLD_FORMAT = re.compile(r"'(?:[^%]|%[dfHjJmMsSwWY%])*'")
 _BEFORE_TABLES = {"into", "table", "view", "references", "exists", "."}
 """After these words, a name with a parenthesis is that of a table, as in INSERT INTO log (text)."""
 _CASCADING_VERBS = {"update", "delete", "replace", "drop"}
@@ -77,13 +82,23 @@ def portability_of(definitions: tuple[tuple[str, str], ...]) -> Portability:
 
 @lru_cache(CACHED_STATEMENTS)
 def _words_of(sql: str) -> tuple[str, ...]:
-    return tuple(each[0].lower() for each in find_tokens(sql))
+    # Texts keep their case, because %f and %F are different formats.
+    return tuple(each[0] if each[0][0] == "'" else each[0].lower() for each in find_tokens(sql))
 
 
 def _called_in(words: tuple[str, ...]) -> str:
     is_index = words[:1] == ("create",) and "index" in words[1:3]
-    for before, word, after in zip(words, words[1:], words[2:], strict=False):
+    has_new_modifier = not _NEW_MODIFIERS.isdisjoint(map(str.lower, words))
+    for before, word, after, argument in zip(words, words[1:], words[2:], words[3:], strict=False):
         is_table = before in _BEFORE_TABLES or (is_index and before == "on")
-        if after == "(" and not is_table and name_in(word) in _FUNCTIONS:
-            return name_in(word)
+        if after != "(" or is_table:
+            continue
+        name = name_in(word)
+        if (
+            name in _FUNCTIONS
+            or name.partition("_")[0] == "jsonb"
+            or (name in _DATE_FUNCTIONS and has_new_modifier)
+            or (name == "strftime" and not _OLD_FORMAT.fullmatch(argument))
+        ):
+            return name
     return ""
