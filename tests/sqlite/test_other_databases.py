@@ -163,6 +163,8 @@ def attempt():
 attempt()
 (thread := threading.Thread(target=attempt)).start(); thread.join()
 write(); read()
+def view(): connection.ensure_connection(); print(connection.execute_wrappers)
+(thread := threading.Thread(target=view)).start(); thread.join()
 """
 
 
@@ -170,4 +172,4 @@ write(); read()
 def test_djangos_orm_can_only_read_and_no_framework_is_imported(tmp_path: Path) -> None:
     program = [sys.executable, "-c", DJANGO]
     ended = subprocess.run(program, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE)
-    assert ended.stdout.splitlines() == ["write True", "0", "write True", "0", "1"], ended.stderr
+    assert ended.stdout.splitlines() == ["write True", "0", "write True", "0", "1", "[]"], ended.stderr

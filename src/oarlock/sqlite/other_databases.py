@@ -84,15 +84,16 @@ def _watch_django() -> None:
     from django.db import connections
     from django.db.backends.signals import connection_created
 
+    _thread.watches_django = True
     connection_created.connect(_wrap_connection)
     # Each thread has its own connections. That of a unit test may have opened some already.
     for each in connections.all(initialized_only=True) if settings.configured else ():
         _wrap_connection(each)
-    _thread.watches_django = True
 
 
 def _wrap_connection(connection: Any, **_: Any) -> None:
-    if _on_statement_of_django not in connection.execute_wrappers:
+    """Leave the connections of threads that run no commands alone, such as those of a web server."""
+    if _thread.watches_django and _on_statement_of_django not in connection.execute_wrappers:
         # The program's `execute_wrapper` may be open, and removes the last wrapper when it ends.
         connection.execute_wrappers.insert(0, _on_statement_of_django)
 
