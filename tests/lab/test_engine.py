@@ -133,6 +133,12 @@ def test_members_take_snapshots_at_the_same_time_and_without_a_leader() -> None:
     assert run["events"][-1][3] == "Nothing happens: n3 has applied no entry that needs a snapshot."
 
 
+def test_the_commit_index_of_a_stopped_member_includes_its_snapshot() -> None:
+    commands = [[0, "cluster 3"], [0.05, "time_out 1"], [1, "put x 1"], [2, "snapshot 2"], [2, "crash 2"]]
+    member = state_at(advance(commands, 2), 2).members[2]
+    assert (member["role"], member["snapshot"], member["commit"]) == ("stopped", 3, 3)
+
+
 def test_a_member_that_may_not_join_is_not_started() -> None:
     commands = [[0, "cluster 3"], [0.05, "time_out 1"], [1, "add 4"], [1.01, "add 5"]]
     assert [*state_at(advance(commands, 3), 3).members] == [1, 2, 3, 4]

@@ -149,7 +149,7 @@ class Member:
             term=disk.state.term,
             vote=disk.state.voted_for,
             durable=[disk.state.term, disk.state.voted_for],
-            commit=disk.state.commit_index,
+            commit=max(disk.state.commit_index, disk.base.index),  # only committed entries are compacted
             applied=disk.covered,
             stored=disk.base.index + len(disk.entries),
             snapshot=disk.covered,
