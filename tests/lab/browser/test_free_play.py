@@ -36,6 +36,16 @@ def test_a_snapshot_replaces_the_log_and_a_follower_installs_it(lab, open_page):
     expect(page.locator(".logs .entry")).to_have_count(0)
 
 
+@pytest.mark.parametrize(("width", "height"), [(1280, 800), (375, 667)])
+def test_the_state_machine_widens_for_its_values(lab, open_page, width, height):
+    writes = [*((1, f"put x {value}") for value in range(1, 6)), (1, "put color green"), (1, "put x 6")]
+    page = open_page(link(lab, [*THREE, *writes], 3), width=width, height=height)
+    machine = page.locator(".machine button").first
+    expect(machine).to_have_text("x=6 color=green")
+    assert machine.evaluate("each => each.scrollWidth <= each.clientWidth")
+    assert page.evaluate(OVERLAPS) == []
+
+
 def test_a_removed_member_stays_outside_the_cluster_without_a_leader(lab, open_page):
     page = open_page(f"{lab}#seed=11&do=0+cluster+5&do=1.5+remove+5&do=3+crash+1&do=3+crash+2&t=6")
     assert [label.endswith("not in the cluster") for label in members(page)] == [*[False] * 4, True]

@@ -9,6 +9,7 @@ import { dataText, entryName, name } from "./words.js";
 const WIDTHS = { cell: 54, names: 46, state: 92, font: 13, padding: 10 };
 const COMPACT_WIDTHS = { cell: 46, names: 38, state: 66, font: 11, padding: 8 };
 const WIDER_MAX = 160; // what a column can gain for a long entry
+const STATE_MAX = 150; // the width up to which the state machine takes room from the logs for its values
 const COLUMNS_MIN = 3; // of ordinary width
 
 export class Logs {
@@ -55,11 +56,16 @@ export class Logs {
     set(this.parent, "class", view.compact ? "compact" : null);
     const width = this.place.clientWidth;
     const widths = view.compact ? COMPACT_WIDTHS : WIDTHS;
-    const room = width - widths.names - Math.max(widths.state, width / 6) * machine.length;
-    this.ruler.font = `${widths.font}px ${getComputedStyle(this.table).fontFamily}`;
+    const { fontFamily } = getComputedStyle(this.table);
+    const widest = (font, textOf) => {
+      this.ruler.font = `${font}px ${fontFamily}`;
+      return Math.ceil(Math.max(...members.map(([, member]) => this.ruler.measureText(textOf(member)).width)));
+    };
+    const values = Math.min(widest(`600 ${widths.font}`, machineText) + widths.padding, STATE_MAX);
+    const room = width - widths.names - Math.max(widths.state, width / 6, values) * machine.length;
     const wider = (index) => {
-      const needed = members.map(([, member]) => this.ruler.measureText(labelOf(entryAt(member, index), view.parts)).width);
-      return Math.max(0, Math.min(WIDER_MAX, Math.ceil(Math.max(...needed)) + widths.padding - widths.cell));
+      const needed = widest(widths.font, (member) => labelOf(entryAt(member, index), view.parts));
+      return Math.max(0, Math.min(WIDER_MAX, needed + widths.padding - widths.cell));
     };
     // The last column is one beyond the logs, for next_index.
     const page = (back) => fitting(last + 1 - back, Math.max(room, COLUMNS_MIN * widths.cell), (index) => widths.cell + wider(index));
@@ -138,9 +144,13 @@ function newCell(place) {
   return place ? html("td", {}, button, html("small")) : html("th", { scope: "row" }, button);
 }
 
+function machineText(member) {
+  return dataText(member).replaceAll(",", "") || "empty";
+}
+
 function drawMachine(cell, button, member) {
   set(cell, "class", "machine");
-  say(button, dataText(member).replaceAll(",", "") || "empty");
+  say(button, machineText(member));
   set(button, "title", dataText(member) || null);
   set(button, "data-applied", member.applied);
 }
