@@ -9,7 +9,7 @@ from playwright.sync_api import Page, expect
 
 from oarlock.lab.lessons import Lesson, Step, basics, safety
 from tests.lab.browser.conftest import Pages
-from tests.lab.browser.reader import label_of, turn
+from tests.lab.browser.reader import hidden, label_of, turn
 
 pytestmark = pytest.mark.peers
 
@@ -66,6 +66,14 @@ def test_what_a_caption_names_is_shown(
 ) -> None:
     page = open_page(f"{lab}#lesson={address}")
     expect(page.locator(selector, has_text=text).first).to_be_in_viewport()
+
+
+@pytest.mark.parametrize("step", [2, 3])
+def test_a_phone_shows_the_variables_that_a_caption_is_about(lab: str, open_page: Pages, step: int) -> None:
+    page = open_page(f"{lab}#lesson=durability&step={step}", width=375, height=667)
+    expect(page.locator(".variables")).to_contain_text("Variables of n2")
+    assert page.locator(".variables").is_visible()
+    assert hidden(page, ".variables td") == []
 
 
 def test_a_prediction_is_judged_and_the_code_is_shown(lab: str, open_page: Pages) -> None:

@@ -10,12 +10,12 @@ const FLAT_HEIGHT_MAX = { twoColumns: 800, threeColumns: 700 };
 const AROUND_LOGS = 340; // the height that the header, a caption, the timeline and the logs' own key take
 
 /** Return whether the ring is flat, whether the logs are compact, and whether the variables are below the logs. */
-export function layoutOf(parts, members, { inLesson, exercising }) {
+export function layoutOf(parts, members, { inLesson, exercising, aboutVariables }) {
   const columns = LAPTOP.matches && !exercising;
   const short = innerHeight <= (parts.has("actions") ? FLAT_HEIGHT_MAX.threeColumns : FLAT_HEIGHT_MAX.twoColumns);
   return {
     flat: PHONE.matches ? parts.has("logs") : LAPTOP.matches && (inLesson || exercising) && short,
     compact: !columns || members * LOG_HEIGHT > innerHeight - AROUND_LOGS,
-    variablesBelowLogs: columns,
+    variablesBelowLogs: columns || aboutVariables,
   };
 }

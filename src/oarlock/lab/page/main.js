@@ -518,7 +518,7 @@ class Lab {
     view.marks = step?.time === time ? step.marks : NO_MARKS;
     view.horizon = step ? Math.max(time, step.time) : Infinity; // a lesson does not give away what comes next
     if (!state.members[view.member]) view.member = leaderOf(state) ?? Number(Object.keys(state.members)[0]);
-    const mode = { inLesson: Boolean(this.lesson), exercising: this.exercising };
+    const mode = { inLesson: Boolean(this.lesson), exercising: this.exercising, aboutVariables: Boolean(step?.selects) };
     Object.assign(view, layoutOf(view.parts, Object.keys(state.members).length, mode));
     const changed = !onlyTime || state.count !== this.drawn;
     const tenth = Math.floor(time * 10);
