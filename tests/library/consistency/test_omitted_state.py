@@ -1,6 +1,7 @@
-"""A class's own snapshot that omits something which commands use never replaces the log."""
+"""A class's own snapshot that omits something which commands change never replaces the log."""
 
 import asyncio
+from collections import defaultdict
 from contextlib import closing
 from functools import partial
 
@@ -68,6 +69,28 @@ class Aliased(Shop):
         self.stock, self.shelf = stock, {}
 
 
+class Observed(Corrected):
+    """The application sets what its commands only read."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.listeners, self.on_change, self.rate = [], None, 1
+        self.buyers = defaultdict(list)
+
+    @oarlock.command
+    def announce(self, item: str) -> int:
+        self.buyers[item].append("ann")
+        for listener in self.listeners:
+            listener(item)
+        if self.on_change:
+            self.on_change(item)
+        return self.rate
+
+    def restore(self, stock: dict[str, int]) -> None:
+        self.rate = stock.pop("rate", 1)  # Only an earlier version has stored it.
+        super().restore(stock)
+
+
 class Numbered(Dict[str, int]):
     def __init__(self) -> None:
         super().__init__()
@@ -116,6 +139,24 @@ def test_an_attribute_that_only_queries_use_does_not_stop_the_snapshots():
     assert snapshot()
     shop.invoices = 1
     with pytest.raises(CaptureFailed, match="would not restore Shop: in the attribute invoices"):
+        snapshot()
+
+
+def test_nor_does_one_that_only_the_application_sets():
+    snapshot = snapshot_of(shop := Observed())
+    shop.listeners.append([shop.stock].append)
+    shop.on_change = print
+    assert snapshot()
+
+
+@pytest.mark.parametrize(
+    ("change", "name"),
+    [(lambda shop: shop.announce("oar"), "buyers"), (lambda shop: shop.restore({"rate": 2}), "rate")],
+)
+def test_what_a_command_or_the_last_snapshot_has_filled_is_state(change, name):
+    snapshot = snapshot_of(shop := Observed())
+    change(shop)
+    with pytest.raises(CaptureFailed, match=f"attribute {name}"):
         snapshot()
 
 

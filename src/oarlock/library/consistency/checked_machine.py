@@ -59,7 +59,7 @@ _BEGINNING = Snapshot(1, 1, Configuration(voters=(1,)), 1)
 
 
 class _OmitsState(CaptureFailed):
-    """A snapshot could be written, but it would lack something that commands use."""
+    """A snapshot could be written, but it would lack something that commands change."""
 
 
 class CheckedMachine:
@@ -238,7 +238,7 @@ class CheckedMachine:
         then = (
             "so none is written"
             if self.adapter.backend.is_derived
-            else "so backups are incomplete, and none is written if commands use that value"
+            else "so backups are incomplete, and none is written if commands change that value"
         )
         omitted = (f"a snapshot does not restore {label}, {then}: {each}" for each in self.omissions)
         return (

@@ -20,7 +20,7 @@ from oarlock.machine.analysis.contents import (
     walk,
 )
 from oarlock.machine.analysis.reach import Reach
-from oarlock.machine.declare import kind_of
+from oarlock.machine.declare import hooks_of, kind_of
 from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.parts import by_prefix
@@ -133,8 +133,25 @@ class Changes:
         own = all_attributes(owner)
         if name not in own or self.could_use(name) or is_machine(own[name]):
             return True
-        others = (each for other, each in own.items() if other != name)
-        return bool(ids := mutable_ids([own[name]])) and not ids.isdisjoint(mutable_ids(others))
+        return _is_shared(name, own)
+
+    def never_changes(self, initial: Any, name: str) -> bool:
+        """Whether an attribute keeps its initial value, unless it is changed from outside, like a callback.
+
+        Args:
+            initial: A state machine in its initial state.
+        """
+        own = all_attributes(initial)
+        if name not in own or is_machine(own[name]) or _is_shared(name, own):
+            return False
+        cls = type(initial)
+        restoring = Changes(initial, (), [getattr(cls, each) for each in ("restore", *hooks_of(cls))])
+        return all(each.leaves_alone(name, own[name]) for each in (self, restoring))
+
+
+def _is_shared(name: str, own: dict[str, Any]) -> bool:
+    others = (each for other, each in own.items() if other != name)
+    return bool(ids := mutable_ids([own[name]])) and not ids.isdisjoint(mutable_ids(others))
 
 
 def analyze_commands(machine: Any, classes: Iterable[type]) -> Changes | None:

@@ -43,7 +43,7 @@ class Inspection:
         strict: Whether an omission fails the capture.
         tags: Whether the snapshot may have tags, and values that their validators reject.
         omits_settings: Whether a derived snapshot leaves out what no command changes.
-        omitted_state: Describes the first omission that concerns something which commands use, or is "".
+        omitted_state: Describes the first omission that concerns something that commands change, or is "".
         exact: Whether the rule `Since.EXACT_STATES` applies.
     """
 

@@ -400,10 +400,14 @@ class StateWriter:
                 inspection.omitted_state = f"a snapshot would not restore {methods.name}: {text}"
 
     def _is_state(self, path: str) -> bool:
-        """Whether commands could use an attribute. The log would not restore any other one either."""
+        """Whether commands could change an attribute. The log would not restore any other one either."""
+        name, commands, initial = path.partition(".")[0], self._commands, self.methods.initial.copy
+        if commands is None:
+            return True
         try:
-            name = path.partition(".")[0]
-            return self._commands is None or self._commands.could_reach(self.methods.machine, name)
+            if initial is not None and commands.never_changes(initial, name):
+                return False
+            return commands.could_reach(self.methods.machine, name)
         except Exception:  # For example, another thread changes an attribute.
             return True
 
