@@ -21,7 +21,7 @@ import pydantic
 import pytest
 
 from oarlock import StateMachine, UsageError, command, query
-from oarlock.library.results import SLICE, draft_of
+from oarlock.library.results import SLICE, TooLarge, draft_of
 from oarlock.machine import Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import decode_call, encode_call, encode_query, run_query, spec_of
@@ -79,6 +79,11 @@ class Model(pydantic.BaseModel):
 
 class Ignoring(Model, extra="ignore"):
     pass
+
+
+@pydantic.dataclasses.dataclass(config=pydantic.ConfigDict(extra="ignore"))
+class IgnoringLimits:
+    limit: int = 10
 
 
 class Parsing(Model):
@@ -184,6 +189,7 @@ def test_an_argument_that_would_lose_something_is_refused(annotation, value, mes
         (Tagged, {"type": "Tagged", "limit": 5}),
         (Model, Model(Limit=5).model_dump()),
         (Ignoring, {"limit": 5, "other": 1}),
+        (IgnoringLimits, {"limit": 5, "other": 1}),
         (Parsing, {"max": 5}),
     ],
 )
@@ -198,9 +204,38 @@ def test_a_result_without_an_annotation_is_exact(get, value, caplog):
     assert not caplog.records
 
 
+@pytest.mark.parametrize("get", READS + TAKES)
+@pytest.mark.parametrize(
+    "collect",
+    [list, set, dict.fromkeys, lambda items: dict(enumerate(items))],
+)
+@pytest.mark.parametrize("item", [str, Decimal, lambda number: (number, "a")])
+def test_a_long_flat_result_is_exact_without_a_slow_comparison(get, collect, item, monkeypatch):
+    box = machine_of(value=(value := collect(map(item, range(2000)))))
+    for method in (type(box).read, type(box).take):
+        monkeypatch.setattr(spec_of(method).results.gate, "_pass_compared", pytest.fail)
+    assert (result := get(box)) == value
+    assert result is not value
+
+
 @pytest.mark.slow
-def test_a_long_list_of_tuples_keeps_them():
-    assert read_remotely(machine_of(value=(rows := [(1,)] * SLICE))) == rows
+@pytest.mark.parametrize(
+    "collect", [set, lambda numbers: [*zip(numbers)], lambda numbers: {(each,): ("a",) for each in numbers}]
+)
+async def test_a_result_keeps_its_sets_and_tuples_in_slices(collect):
+    box = machine_of(value=(value := collect(range(SLICE + 1))))
+    spec, call = spec_of(type(box).read), decode_call(encode_query(box, type(box).read, (), {}))
+    encoded = await draft_of(value, spec, call, None, in_slices=True).encode()
+    assert spec.results.decode(encoded) == value
+    assert type(await draft_of(value, spec, call, len(encoded) - 1, in_slices=True).encode()) is TooLarge
+
+
+@pytest.mark.parametrize("read", READS)
+def test_a_defaultdict_whose_factory_is_code_becomes_a_dictionary(read):
+    nested = defaultdict(lambda: defaultdict(int), ann=defaultdict(lambda: 1, oars=(2,)))
+    assert repr(read(machine_of(value=nested))) == "{'ann': {'oars': (2,)}}"
+    with pytest.raises(UsageError, match="Limits would become dict"):
+        read(machine_of(value=defaultdict(lambda: 1, ann=Limits())))
 
 
 @pytest.mark.parametrize("read", READS)

@@ -156,7 +156,11 @@ class Tagger:
         return {TAG: own.cls.__name__, **fields, **changed}
 
     def _any(self, tree: Tree, value: Any) -> Any:
-        if not self._untyped or is_plain(value, without_key=TAG):
+        if not self._untyped:
+            return value
+        if isinstance(value, tuple) and ATOMS.issuperset(map(type, value)):  # A result may have many rows.
+            return {TAG: "tuple", VALUE: [*value]}
+        if is_plain(value, without_key=TAG):
             return value
         name = (cls := type(value)).__name__
         if LITERALS.get(name) is cls:

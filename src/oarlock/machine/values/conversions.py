@@ -112,6 +112,10 @@ class Conversions:
     def _untyped(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         # A query's rows become plain tuples in any container, which only the rules below accept.
         has_rows = self._strict and self._is_result and isinstance(given, dict | set | frozenset)
+        if has_rows and type(given) is defaultdict and type(received) is dict:
+            # Details cannot name a factory that is the application's code, but all the data arrives.
+            self.noted.append(Change(place.path, "defaultdict would become dict", "return a dict"))
+            given = dict(given)
         if type(given) is type(received) and (type(given) in (list, tuple, dict) or has_rows):
             # These rules name the exact place of a change.
             yield from (self._pairs if isinstance(given, dict) else self._items)(

@@ -7,18 +7,22 @@ for them: see `Call.shape`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
+from datetime import date, timedelta
+from decimal import Decimal
 from functools import partial
+from itertools import chain
 from types import GenericAlias
 from typing import Any, Never, Union, cast, get_args, get_origin
+from uuid import UUID
 
 import msgspec
 from msgspec.structs import replace
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
-from oarlock.machine.encoding.atoms import atoms_in
+from oarlock.machine.encoding.atoms import ATOMS, atoms_in
 from oarlock.machine.encoding.bounded_encoding import encode_within
 from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.details import Details, with_details
@@ -26,7 +30,8 @@ from oarlock.machine.encoding.exactness import Exactness
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.round_trip import comparison_for, may_lose_zones, with_zones
-from oarlock.machine.encoding.rows import Row, plain_row
+from oarlock.machine.encoding.rows import Row, plain_class, plain_row
+from oarlock.machine.encoding.tags import TAG, VALUE
 from oarlock.machine.encoding.type_tree import Kind, tree_of
 from oarlock.machine.encoding.unordered_checksum import unordered
 from oarlock.machine.evolution.placement import placed
@@ -38,6 +43,7 @@ _WITH_DETAILS = b"\xc1"
 """A byte that MessagePack never uses. It precedes a result that has details."""
 _decode_detailed = msgpack_decoder(tuple[msgspec.Raw, Details]).decode
 _COLLECTIONS = (list, set, dict)
+_SCALARS = ATOMS | {Decimal, UUID, date, timedelta}
 _LONG = 1000
 """A flat collection of this length gets a shallow copy, because a round trip would block the member."""
 
@@ -63,6 +69,7 @@ class Results:
     Attributes:
         immutable: The types whose values need no copy.
         may_have_details: Whether a call has to ask for the details.
+        is_untyped: Whether the annotation is `Any`, under which even a set needs a tag.
         has_untyped_items: Whether the result is a collection in which a tuple needs a tag.
 
     Raises:
@@ -78,6 +85,7 @@ class Results:
         self.schema = Schema(annotation, subclasses=True)
         self.may_have_details = self.gate.is_needed
         tree = self._codec.tree
+        self.is_untyped = tree.kind is Kind.UNTYPED
         self.has_untyped_items = any(each.kind is Kind.UNTYPED for each in (tree, *tree.inner))
         self.immutable = atoms_in(annotation)
         self._flat = _flat_exactness(annotation)
@@ -90,7 +98,7 @@ class Results:
         """Copy a result for a caller in this process. Raises `UsageError` if it cannot arrive exactly."""
         if type(result) in self.immutable:
             return result
-        if self._flat is not None and _is_long_and_flat(result, self._flat):
+        if self._is_table(result) or (self._flat is not None and _is_long_and_flat(result, self._flat)):
             return _shallow_copy(result)
         if passed := self.gate.pass_exact(result):
             return passed.received
@@ -132,9 +140,21 @@ class Results:
 
     def _pass(self, result: Any, plain: bytes, is_query: bool) -> Passed | None:
         """Send a result through the gate, or return None if its plain encoding is all there is to send."""
+        if self._is_table(result):
+            form = self._codec.tagged(result, untyped=True)
+            return None if form is result else Passed(encode_value(form), None, is_tagged=True)
         if self.schema.has_details and (passed := self.gate.pass_exact(result, plain, decodes=not is_query)):
             return passed
         return self._pass_inexact(result)
+
+    def _is_table(self, result: Any) -> bool:
+        """Whether a long result under `Any` is so flat that its tags keep it exact.
+
+        Comparing it with a copy would block the member for several microseconds for each item.
+        """
+        if not self.is_untyped or type(result) not in _COLLECTIONS or len(result) < _LONG:
+            return False
+        return _are_flat(result) and (type(result) is not dict or _are_flat(result.values()))
 
     def _pass_inexact(self, result: Any) -> Passed | None:
         try:
@@ -190,6 +210,10 @@ class Results:
             raise  # a local failure, not an invalid result
         except Exception as error:  # model code can raise anything
             raise UsageError(self._text(error)) from None
+
+    def encode_tagged(self, result: Any) -> bytes:
+        """Encode a part of a result that `encode` has accepted, with the tags that it needs under `Any`."""
+        return encode_value(self._codec.tagged(result, untyped=True))
 
     def encode_within(self, result: Any, limit: int) -> bytes | None:
         """Like `encode`, but stop and return None once the encoding exceeds a limit in bytes."""
@@ -258,6 +282,12 @@ def _is_long_and_flat(result: Any, flat: Exactness) -> bool:
     return proof is not None and not proof.has_integers_as_floats
 
 
+def _are_flat(items: Collection[Any]) -> bool:
+    """Whether all items are immutable scalars, or all are tuples of those."""
+    classes = {*map(plain_class, {*map(type, items)})}
+    return _SCALARS.issuperset(map(type, chain.from_iterable(items)) if classes == {tuple} else classes)
+
+
 def _shallow_copy(result: Any) -> Any:
     """Copy a flat collection, with plain tuples for its rows, as a caller in another process gets them."""
     is_dict = type(result) is dict
@@ -271,6 +301,12 @@ def _shallow_copy(result: Any) -> Any:
 
 def _joined(encoded: bytes, details: Details) -> bytes:
     return _WITH_DETAILS + encode_value((msgspec.Raw(encoded), details))
+
+
+def with_tagged_items(plain: bytes, cls: type, items: bytes) -> bytes:
+    """Add its tagged form to a list, set or dictionary, given an array of its items, or keys and values."""
+    tagged = items if cls is list else encode_value({TAG: cls.__name__, VALUE: msgspec.Raw(items)})
+    return _joined(plain, Details(tagged=tagged))
 
 
 def split_result(encoded: bytes) -> tuple[bytes, Details | None]:

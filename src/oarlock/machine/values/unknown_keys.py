@@ -47,7 +47,9 @@ def _in_record(tree: Tree, given: dict[Any, Any], built: Any, path: str) -> Iter
 def _is_expected(tree: Tree, key: Any) -> bool:
     """Whether a class has provided for a key that is no field."""
     if not tree.is_model:
-        return key in (tree.record.own_tag or ())[:1]
+        return key in (tree.record.own_tag or ())[:1] or "extra" in getattr(
+            tree.cls, "__pydantic_config__", {}
+        )
     # A model may say what becomes of other keys, or have a validator that reads them.
     model = tree.cls
     return "extra" in model.model_config or key in model.model_computed_fields or has_converter(model, "")
