@@ -100,6 +100,14 @@ async def test_the_event_loop_never_waits(file: Path, call, monkeypatch: pytest.
         call(file)
 
 
+def test_a_deletion_is_repeated_while_access_is_denied(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A file that is mapped into memory gives this error too, but Wine only shows it for a read-only one."""
+    file.chmod(0o400)
+    replace_sleep(monkeypatch, lambda _: file.chmod(0o600))
+    files.remove(file)
+    assert not file.exists()
+
+
 def test_a_deleted_file_stays_readable_and_frees_its_name(file: Path) -> None:
     real = RealFiles()
     with closing(real.open(file)) as old:

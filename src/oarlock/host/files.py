@@ -157,7 +157,7 @@ def remove(path: Path, *, missing_ok: bool = False) -> None:
     """Like `Path.unlink`."""
     try:
         if sys.platform == "win32":
-            patiently(lambda: _windows.remove(path), path, _windows.HELD)
+            patiently(lambda: _windows.remove(path), path, _windows.POSSIBLY_HELD)
         else:
             os.unlink(path)
     except FileNotFoundError:
