@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
+from contextlib import closing
 
 import pytest
 
+import oarlock
 from oarlock.host import web_servers
+from oarlock.server.processes import HOST, PortReservation
+from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.slow
 
@@ -48,5 +53,21 @@ def test_uvicorn_is_recycled_only_under_gunicorn_and_unless_it_is_told_to_stop(m
         assert web_servers.is_worker_recycled()
         signal.raise_signal(signal.SIGTERM)
         assert not web_servers.is_worker_recycled()
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
+async def test_any_start_that_waits_ends_when_uvicorn_is_told_to_stop(tmp_path):
+    import uvicorn
+
+    server = uvicorn.Server(uvicorn.Config("app:app", log_config=None))
+    previous = signal.signal(signal.SIGTERM, server.handle_exit)
+    try:
+        with closing(PortReservation()) as ports:
+            own, absent = (f"http://{HOST}:{ports.take()}" for _ in range(2))
+            replica = oarlock.Replica(name="a", data_dir=tmp_path, join=absent, peer_url=own)
+            signal.raise_signal(signal.SIGTERM)
+            with pytest.raises(oarlock.Stopped, match="told to stop"):
+                await asyncio.wait_for(replica.start(), PATIENCE)
     finally:
         signal.signal(signal.SIGTERM, previous)

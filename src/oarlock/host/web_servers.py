@@ -12,10 +12,11 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from oarlock.errors import Stopped
+from oarlock.host.concurrency.loop_affinity import running_loop
 
 _POLL_SECONDS = 0.5
 
@@ -66,9 +67,9 @@ def is_worker_recycled() -> bool:
     return bool(getattr(worker, "nr", 0) >= getattr(worker, "max_requests", 1))
 
 
-async def unless_server_stops(starting: Awaitable[None]) -> None:
-    """Wait for a start. Cancel it and raise `Stopped` if the web server is told to stop meanwhile."""
-    loop, deadline = asyncio.get_running_loop(), asyncio.timeout(None)
+async def unless_server_stops(start: Callable[[], Awaitable[None]]) -> None:
+    """Run a start. Cancel it and raise `Stopped` if the web server is told to stop meanwhile."""
+    loop, deadline = running_loop(), asyncio.timeout(None)
     timer: asyncio.TimerHandle
 
     def check() -> None:
@@ -81,7 +82,7 @@ async def unless_server_stops(starting: Awaitable[None]) -> None:
     timer = loop.call_later(_POLL_SECONDS, check)
     try:
         async with deadline:
-            await starting
+            await start()
     except TimeoutError:
         if deadline.expired():
             raise Stopped("the web server was told to stop while this member was starting") from None

@@ -314,11 +314,9 @@ class Replica(ClusterHandle[M]):
             IncompatibleCode: The state machine cannot read the snapshot, lacks a logged command, or does not
                 reproduce its result. The error message explains how to recover.
             StorageError: The stored data is damaged.
-            Stopped: `close` was called during startup. With `bootstrap_expect`, also if uvicorn or gunicorn
-                was told to stop.
+            Stopped: `close` was called during startup, or uvicorn or gunicorn was told to stop.
         """
-        starting = self._access.start()
-        await (unless_server_stops(starting) if self._heals else starting)
+        await unless_server_stops(self._access.start)
 
     async def close(self) -> None:
         """Shut down. Pending requests fail with `Stopped`. The stored data is kept. Idempotent.
