@@ -48,8 +48,9 @@ def operations(count: int) -> bytes:
 
 REQUESTS = [
     ("a hundred thousand operations", "KV/Txn", operations(100_000), WRONG),
-    ("a hundred levels", "KV/Txn", nested(100), MALFORMED),
-    ("ten thousand levels", "KV/Txn", nested(10_000), MALFORMED),
+    ("a hundred levels", "KV/Txn", nested(100), WRONG),
+    ("ten thousand levels", "KV/Txn", nested(10_000), WRONG),
+    ("a transaction cut short", "KV/Txn", nested(10)[:-1], MALFORMED),
     ("a key of 1.6 MB", "KV/Put", rpc_pb2.PutRequest(key=bytes(1_600_000)).SerializeToString(), WRONG),
     ("a name that is not UTF-8", "Auth/UserAdd", b"\x0a\x02\xff\xfe", MALFORMED),
     ("a token that is not UTF-8", "Auth/Authenticate", b"\x0a\x01\xc0", MALFORMED),

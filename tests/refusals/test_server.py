@@ -158,7 +158,7 @@ async def transactions(cluster: Cluster) -> Provoke:
             "KV/Txn", transaction(put(), put(1, b"a"), put(1, b"b")).request_txn, "too many op"
         ),
         cluster.everywhere("KV/Txn", transaction(put(), wide).request_txn, "too many op"),
-        cluster.everywhere("KV/Txn", field(b"\x12", deep), "unmarshalling"),
+        cluster.everywhere("KV/Txn", field(b"\x12", deep), "50 levels deep"),
     )
 
 

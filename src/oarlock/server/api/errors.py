@@ -13,6 +13,7 @@ from oarlock import errors
 from oarlock.errors import ChangeReason
 from oarlock.rpc.grpc import RpcError, StatusCode
 from oarlock.server.kv import errors as kv
+from oarlock.server.kv.apply.txn_validation import DEPTH_MAX
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
 from oarlock.server.kv.scan import TooManyKeys
 
@@ -26,6 +27,7 @@ _EXHAUSTED = StatusCode.RESOURCE_EXHAUSTED
 
 MALFORMED = (StatusCode.INTERNAL, "grpc: error unmarshalling request")
 REQUEST_TOO_LARGE = (_INVALID, "etcdserver: request is too large")
+TOO_DEEP = (_INVALID, f"exceeded max depth: transactions can be nested at most {DEPTH_MAX} levels deep")
 NO_SPACE = (_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
 NO_LEADER = (StatusCode.UNAVAILABLE, "etcdserver: no leader")
 TOO_MANY_REQUESTS = (_EXHAUSTED, "etcdserver: too many requests")

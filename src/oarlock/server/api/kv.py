@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from oarlock.errors import OarlockError
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Call, RpcError, Server, ServerStream, StatusCode
-from oarlock.server.api.errors import MALFORMED, NO_SPACE, REQUEST_TOO_LARGE, failure, status_of
+from oarlock.server.api.errors import MALFORMED, NO_SPACE, REQUEST_TOO_LARGE, TOO_DEEP, failure, status_of
 from oarlock.server.api.handlers import parsed, reply_with
 from oarlock.server.api.large_reads import LargeReads
 from oarlock.server.api.responses import (
@@ -32,7 +32,7 @@ from oarlock.server.api.scheduling.admission import AdmissionControl
 from oarlock.server.api.scheduling.read_scheduler import ReadScheduler
 from oarlock.server.api.service_base import Service, ServiceContext
 from oarlock.server.kv import DELETE_RANGE, PUT, TXN, KvError, TooManyKeys
-from oarlock.server.kv.apply.txn_validation import decode_txn
+from oarlock.server.kv.apply.txn_validation import decode_txn, is_too_deep
 from oarlock.server.kv.apply.write_cost import is_trivial
 from oarlock.server.kv.apply.writer import check_put
 from oarlock.server.kv.auth.permissions import AccessChecker
@@ -240,7 +240,7 @@ class KvService(Service):
         try:
             request = decode_txn(message, self._limits.txn_operations)
         except DecodeError:
-            return call.fail(*MALFORMED)
+            return call.fail(*(TOO_DEEP if is_too_deep(message, self._limits.txn_operations) else MALFORMED))
         except KvError as error:
             return call.fail(*status_of(error))
         if not request.success and is_trivial(request):

@@ -144,7 +144,7 @@ async def test_a_transaction_nested_too_deeply_is_refused(padding: int) -> None:
     body = b'{"success":[{"requestTxn":' * 300 + b"{}" + b"}]}" * 300 + b" " * padding
     exchange = Recorded("/v3/kv/txn", body)
     Gateway(server)(exchange)
-    assert (await exchange.ended())["message"] == "exceeded max depth"
+    assert (await exchange.ended())["message"].endswith("nested at most 50 levels deep")
 
 
 async def test_no_stream_begins_if_the_client_left_while_its_request_was_decoded(

@@ -156,6 +156,18 @@ async def test_the_deepest_transaction_is_answered(member: SingleMember, depth: 
     assert answer["responses"][1]["response_range"]["kvs"][0]["key"] == A
 
 
+@pytest.mark.parametrize("depth", [51, 100, 500])
+async def test_a_deeper_transaction_gets_an_error_that_names_the_limit(
+    member: SingleMember, depth: int
+) -> None:
+    put = '{"success":[{"request_put":{"key":"YQ=="}}]}'
+    async with opened(member, "kv/txn") as socket:
+        await socket.send('{"failure":[{"request_txn":' * (depth - 1) + put + "}]}" * (depth - 1))
+        answer = json.loads(await asyncio.wait_for(socket.recv(), 60))
+    assert answer["code"] == 3
+    assert answer["message"].endswith("nested at most 50 levels deep")
+
+
 @pytest.mark.parametrize("encoder", ["server.api.gateway.json_messages._plain", "server.api.kv.encode_txn"])
 async def test_a_response_that_cannot_be_encoded_becomes_an_error(
     member: SingleMember, monkeypatch: pytest.MonkeyPatch, encoder: str

@@ -16,7 +16,7 @@ from functools import cache, partial
 from typing import Final
 
 from google.protobuf.descriptor import MethodDescriptor
-from google.protobuf.message import Message
+from google.protobuf.message import EncodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
 from oarlock.rpc.etcd_pb.pool import POOL
@@ -25,7 +25,7 @@ from oarlock.rpc.grpc.call_context import status_of_failure
 from oarlock.rpc.grpc.framing import check_prefix
 from oarlock.rpc.grpc.server_calls import StreamingCall
 from oarlock.rpc.http2.exchange import Exchange
-from oarlock.server.api.errors import Status
+from oarlock.server.api.errors import TOO_DEEP, Status
 from oarlock.server.api.gateway import calls
 from oarlock.server.api.gateway.json_messages import fill, values
 from oarlock.server.api.gateway.paths import PATHS
@@ -128,9 +128,9 @@ def _message(kind: type[Message], value: object, limit: int) -> bytes:
     message = kind()
     try:
         fill(message, value)
-    except RecursionError:
-        raise RpcError(StatusCode.INVALID_ARGUMENT, "exceeded max depth") from None
-    data = message.SerializeToString()
+        data = message.SerializeToString()
+    except (RecursionError, EncodeError):  # Some releases of protobuf limit the depth of what they encode.
+        raise RpcError(*TOO_DEEP) from None
     check_prefix(0, len(data), limit)
     return data
 

@@ -25,6 +25,7 @@ from google.protobuf.message_factory import GetMessageClass
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from oarlock.rpc.grpc import RpcError, StatusCode
+from oarlock.server.api.errors import TOO_DEEP
 from oarlock.server.kv.protobuf import varint
 
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
@@ -178,7 +179,7 @@ def values(body: bytes) -> Iterator[Any]:
         except json.JSONDecodeError as error:
             raise _syntax_error(error) from None
         except RecursionError:
-            raise _refused("exceeded max depth") from None
+            raise RpcError(*TOO_DEEP) from None
         yield value
         position = _skip_space(text, position)
 

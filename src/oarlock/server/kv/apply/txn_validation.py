@@ -12,7 +12,13 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from itertools import chain, islice
 from typing import Any
+
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.message import DecodeError
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv.apply.writer import check_put
@@ -26,6 +32,10 @@ NESTED_FACTOR = 64
 etcd does not limit the total number of nested operations. Oarlock limits it because a member serves no
 requests while it applies a transaction.
 """
+DEPTH_MAX = 50
+"""Limit on the nesting of transactions. Protobuf decodes 100 levels, and each transaction takes two."""
+_BRANCHES = (rpc_pb2.TxnRequest.SUCCESS_FIELD_NUMBER, rpc_pb2.TxnRequest.FAILURE_FIELD_NUMBER)
+_NESTED = (rpc_pb2.RequestOp.REQUEST_TXN_FIELD_NUMBER,)
 
 
 def decode_txn(message: bytes, operations_max: int) -> Transaction:
@@ -44,6 +54,24 @@ def decode_txn(message: bytes, operations_max: int) -> Transaction:
     if _check_operations(transaction, operations_max) > 1:
         _written_by(transaction)
     return transaction
+
+
+def is_too_deep(message: bytes, operations_max: int) -> bool:
+    """Return whether a `TxnRequest` exceeds `DEPTH_MAX`, which protobuf reports like a malformed message.
+
+    This looks at no more fields than a valid transaction can have: one for each operation, and one inside it.
+    """
+    level, left = [message], 2 * NESTED_FACTOR * operations_max
+    with suppress(DecodeError):
+        for numbers in (_BRANCHES, _NESTED) * DEPTH_MAX:
+            unknown: Iterable[Any] = (UnknownFieldSet(Empty.FromString(each)) for each in level)
+            fields = [*islice(chain.from_iterable(unknown), left)]
+            left -= len(fields)
+            level = [
+                each.data for each in fields if each.field_number in numbers and type(each.data) is bytes
+            ]
+        return bool(level)
+    return False
 
 
 def _check_operations(transaction: Transaction, operations_max: int) -> int:
