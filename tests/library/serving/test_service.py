@@ -230,3 +230,21 @@ async def test_more_stale_reads_than_the_limit_are_all_answered(members, connect
     requests = [Query(GET, LONG, PATIENCE)] * 10 + [Submit(ADD, PATIENCE)] * 10
     responses = await asyncio.wait_for((await connect()).ask(*requests), PATIENCE)
     assert [decode(each.value) for each in responses] == [0] * 10 + list(range(1, 11))
+
+
+@pytest.mark.parametrize(
+    "call", [encode(("hits.add", ([0] * 5000, 1))), b"\xc1" * 5000], ids=["types", "bytes"]
+)
+async def test_the_size_of_a_command_is_checked_before_it_is_decoded(members, connect, call):
+    member = await members.start(limits=oarlock.RuntimeLimits(batch_bytes_max=4096))
+    [response] = await (await connect()).ask(Submit(call, PATIENCE))
+    with pytest.raises(oarlock.UsageError, match="the limit is 4080"):
+        raise response.exception()
+    assert member.is_leader
+
+
+async def test_a_command_that_is_too_large_does_not_wait_in_line(members):
+    member = await members.start(limits=oarlock.RuntimeLimits(batch_bytes_max=4096))
+    async with member._access.frontend.holding():
+        with pytest.raises(oarlock.UsageError, match="the limit is 4080"):
+            await member.within(1).submit(member.machine.hits.add, "a" * 5000)

@@ -35,7 +35,7 @@ from oarlock.library.versions.rollout import Rollout
 from oarlock.machine.built_in.sessions import encode_keep_alive
 from oarlock.machine.encoding.reader import ENCODED_TAG
 from oarlock.machine.values.calls import Call, decode_call
-from oarlock.runtime.proposals import settle
+from oarlock.runtime.proposals import TAG_BYTES, settle
 
 _SWITCH_SECONDS = 2.0
 """How long a command that needs a newer state machine version waits for the cluster to upgrade."""
@@ -101,8 +101,14 @@ class Admission:
         )
         return reply.outcome()
 
+    def check_size(self, data: bytes) -> None:
+        """Raise `UsageError` for a command that is too large for the log. Decoding it can take seconds."""
+        if len(data) > (limit := self._runtime.limits.batch_bytes_max - TAG_BYTES):
+            raise UsageError(f"the command has {len(data)} bytes; the limit is {limit}")
+
     def enter(self, ticket: Ticket, catch_up: Callable[[], Awaitable[None]] | None = None) -> None:
         """Propose a command, forward it, or put it in line. Raises if it is refused at once."""
+        self.check_size(ticket.data)
         retries = self._proposer.retries
         if ticket.is_retry:
             retries.note_retry(ticket.call)

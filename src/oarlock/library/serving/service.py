@@ -142,6 +142,7 @@ class Service(Acceptor):
     # ---- Commands
 
     def _start_command(self, pending: Pending, request: Submit, timeout: float) -> None:
+        self.frontend.admission.check_size(request.call)
         call, connection = decode_command(request.call), pending.connection
         if call.name == OPEN:
             return pending.finish_with(partial(self._open_session, connection, call, request, timeout))
