@@ -26,6 +26,7 @@ from oarlock.library.consistency.replay_check import state_sums
 from oarlock.machine import CaptureFailed, Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.sessions import encode_open
+from oarlock.machine.values import calls
 from oarlock.machine.values.calls import decode_call, encode_call, spec_of
 
 
@@ -644,3 +645,22 @@ def test_a_model_that_a_new_validator_would_change_does_not_stop_snapshots():
     adapter = keeper(Pet)
     adapter.machine.kept.append(Pet.model_construct(name="rex"))
     assert restored(adapter).machine.kept[0].name == "rex"
+
+
+@dataclass
+class Imported:
+    numbers: list[int]
+
+
+class Importer(StateMachine):
+    @command
+    def load(self, rows: list[Imported]) -> None:
+        pass
+
+
+def test_an_exact_argument_is_not_searched_again_for_its_depth_or_for_shared_objects(monkeypatch):
+    """Both searches take seconds for a command that is then refused for its size."""
+    spec = spec_of(Importer.load)
+    monkeypatch.setattr(calls, "is_too_deep", lambda *_: pytest.fail("it has measured the depth"))
+    monkeypatch.setattr(calls, "Comparison", lambda: pytest.fail("it has compared the arguments"))
+    assert spec.encode("", ([Imported([number]) for number in range(500)],), {})

@@ -206,7 +206,7 @@ class MethodSignature:
     def _encode_passed(self, name: str, args: tuple[Any, ...], passed: list[Passed]) -> bytes:
         raw, details = [msgspec.Raw(each.encoded) for each in passed], [each.details for each in passed]
         is_long = sum(map(len, raw)) > DEPTH_MAX  # Each level of nesting takes a byte.
-        if (is_long and any(map(is_too_deep, raw))) or (any(details) and are_too_deep(details)):
+        if (is_long and any(map(_is_too_deep, passed))) or (any(details) and are_too_deep(details)):
             raise self._too_deep()
         if self._watched_calls:
             self._warn_of_sharing(args, passed)
@@ -228,6 +228,8 @@ class MethodSignature:
 
     def _warn_of_sharing(self, args: tuple[Any, ...], passed: list[Passed]) -> None:
         self._watched_calls = max(self._watched_calls - 1, 0)
+        if [each.is_exact for each in passed if type(each.received) not in ATOMS] == [True]:
+            return  # No object occurs twice in an exact value, and comparing a large one takes seconds.
         found = Comparison().differences(list(args), [each.received for each in passed])
         if any(each.is_sharing for each in found):
             warn_once(self, f"{self.qualname}: an object that occurs twice in the arguments becomes two")
@@ -444,6 +446,11 @@ def _validated(gate: Gate, raw: msgspec.Raw) -> Any:
 
 def _validated_untagged(gate: Gate, raw: msgspec.Raw) -> Any:
     return gate.validated(gate.codec.decode_untagged(raw))
+
+
+def _is_too_deep(argument: Passed) -> bool:
+    """Like `is_too_deep`. The proof that a value is exact has already limited its depth."""
+    return not argument.is_exact and is_too_deep(msgspec.Raw(argument.encoded))
 
 
 def are_too_deep(details: list[Details | None] | None) -> bool:
