@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import logging
+import queue
 import random
 import sys
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -220,3 +224,72 @@ def test_no_exception_arrives_after_the_function() -> None:
         while not is_over.wait(0.0001):
             interrupter.interrupt(raises=True)
         running.result()
+
+
+def interrupt_until_it_ends(function: Callable[[], object], should_stop: Callable[[], bool]) -> None:
+    interrupter, ended = Interrupter(), threading.Event()
+
+    def run() -> None:
+        try:
+            interrupter.run(function, should_stop)
+        except Interrupted:
+            ended.set()
+
+    threading.Thread(target=run, daemon=True).start()
+    deadline = time.monotonic() + PATIENCE
+    while not ended.wait(0.001):
+        assert time.monotonic() < deadline
+        interrupter.interrupt(raises=True)
+
+
+class Part:
+    def __del__(self) -> None:
+        for _ in range(20):
+            pass
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("how", ["logger", "file", "queue", "waiting", "finalizer"])
+def test_the_exception_ends_a_loop_and_leaves_no_lock_held(how: str, tmp_path: Path) -> None:
+    jobs: queue.Queue[int] = queue.Queue()
+    logger, handler, never = logging.Logger("own"), logging.FileHandler(tmp_path / "log"), threading.Event()
+    logger.addHandler(handler)
+    step = {
+        "logger": lambda: logging.getLogger("oarlock"),
+        "file": lambda: logger.error("again"),
+        "queue": lambda: (jobs.put(1), jobs.get()),
+        "waiting": lambda: never.wait(0.002),
+        "finalizer": Part,
+    }[how]
+
+    def loop() -> None:
+        while True:
+            step()
+
+    for _ in range(15):
+        interrupt_until_it_ends(loop, lambda: True)
+        for lock in (logging._lock, handler.lock, jobs.mutex, never._cond):
+            assert lock.acquire(timeout=PATIENCE)
+            lock.release()
+    handler.close()
+
+
+@pytest.mark.slow
+def test_a_function_gets_time_to_clean_up_and_another_exception_if_it_drops_one() -> None:
+    steps, has_begun = [], threading.Event()
+
+    def drop_one_and_clean_up() -> None:
+        try:
+            with suppress(Interrupted):
+                has_begun.set()
+                while True:
+                    time.sleep(0.001)
+            while True:
+                time.sleep(0.001)
+        finally:
+            time.sleep(0.02)
+            steps.append("cleaned up")
+
+    interrupt_until_it_ends(drop_one_and_clean_up, has_begun.is_set)
+    assert steps == ["cleaned up"]

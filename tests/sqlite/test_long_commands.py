@@ -15,6 +15,9 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.built_in.lock_table import LockTable
+from oarlock.machine.values.calls import encode_call
 from oarlock.monitoring.doctor import diagnose
 from oarlock.monitoring.metrics import member_metrics
 from oarlock.monitoring.pages import StatusPages
@@ -178,6 +181,47 @@ async def test_a_command_for_which_only_its_own_caller_waits_has_no_limit(cluste
     may_end.set()
     await until(lambda: replica.peek(Shop.notes) == ["nightly"])
     assert runs == ["nightly"]
+
+
+@pytest.mark.parametrize("waiter", ["query", "renewal", "command"])
+async def test_the_limit_counts_for_whoever_waits_behind_renewals_that_the_leader_cannot_apply(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, waiter: str
+) -> None:
+    monkeypatch.setattr(sequencer, "_KEEPALIVE_SECONDS", 0.01)
+    replica = await cluster.start(Shop, limits=LIMITS, serve=cluster.urls["clients"])
+    runtime = runtime_of(replica)
+    async with await replica.session(timeout=3600) as session:
+        runtime.pace.window = 1.0  # That is its size after slow commands.
+        hanging = asyncio.ensure_future(session.submit(Shop.hang, "python"))
+        await until(lambda: runtime.raft.commit_index > runtime.applied_index + 2 * runtime.pace.window)
+        with pytest.raises(oarlock.RequestTimeout):  # Nobody waits for the member's own checks.
+            await runtime.barrier(3 * LIMITS.command_timeout)
+        assert not hanging.done()
+        if waiter == "query":
+            assert await replica.query(Shop.notes) == []
+        elif waiter == "renewal":
+            await runtime.submit(encode_call(LockTable.renew, ("a", "b", 1.0), {}, prefix=LOCKS))
+        else:
+            await replica.submit(Shop.order, "after")
+        with pytest.raises(oarlock.CommandFailed, match="hang was undone"):
+            await hanging
+
+
+@pytest.mark.usefixtures("gives_up_soon")
+async def test_a_pause_of_the_process_does_not_use_up_the_time_in_which_a_command_has_to_end(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def end_and_pause(watch: command_watch.CommandWatch) -> None:
+        end(watch)
+        watch._clock = lambda: clock() + 60.0
+
+    replica, end = await cluster.start(Shop, limits=LIMITS), command_watch.CommandWatch.end
+    await replica.wait_for_leader()
+    clock = runtime_of(replica)._clock
+    monkeypatch.setattr(command_watch.CommandWatch, "end", end_and_pause)
+    calls = (Shop.hang, "python"), (Shop.order, "after")
+    await asyncio.gather(*(replica.submit(*each) for each in calls), return_exceptions=True)
+    assert (await replica.query(Shop.notes), replica.failed.done()) == (["after"], False)
 
 
 async def test_the_leader_renews_the_sessions_that_wait_for_a_long_command(

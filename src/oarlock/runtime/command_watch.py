@@ -22,10 +22,12 @@ WARNING_SECONDS = 1.0
 UNHEALTHY_SECONDS = 30.0
 """A member is unhealthy while one command has run for this long."""
 INTERRUPT_SECONDS = 1.0
-"""How long an interrupted command may go on before it gets an exception, and the time between further
-exceptions. One is not enough, because CPython discards an exception that arrives in a finalizer."""
+"""How long an interrupted command may go on before it gets an exception."""
 GIVE_UP_SECONDS = 5.0
 """How long an interrupted command may go on before its member gives up, and stops."""
+_STEP_SECONDS_MAX = 0.05
+"""Only this much of the time between two interrupts counts toward those periods. For the rest, the process
+was paused, and the command has had no chance to end."""
 
 
 class CommandWatch:
@@ -41,8 +43,8 @@ class CommandWatch:
         self._thread, self._executor, self._clock, self._limit = thread, executor, clock, limit
         self._began, self._patience = clock(), WARNING_SECONDS
         self._delaying: RunningCommand | None = None
-        self._delays_since = self._ending_since = math.inf
-        self._raised_at = -math.inf
+        self._delays_since = self._insisted_at = math.inf
+        self._ending_seconds = 0.0
 
     @property
     def seconds(self) -> float:
@@ -50,7 +52,7 @@ class CommandWatch:
 
     @property
     def is_ending(self) -> bool:
-        return self._ending_since < math.inf
+        return self._insisted_at < math.inf
 
     def warn_if_due(self) -> None:
         if self.seconds > self._patience:
@@ -64,7 +66,7 @@ class CommandWatch:
         If the batch goes on regardless, the member does not stop before `command_timeout` has passed.
         """
         if self._executor.should_stop:
-            self._interrupt(may_raise=self._executor.is_in_command and self.seconds >= GIVE_UP_SECONDS)
+            self._executor.interrupt(raises=self._executor.is_in_command and self.seconds >= GIVE_UP_SECONDS)
 
     def overdue_command(self, delays_others: Callable[[], bool]) -> RunningCommand | None:
         """Return the running command if it has kept others waiting for too long. Upgrades have no limit."""
@@ -84,16 +86,11 @@ class CommandWatch:
 
     def end(self) -> None:
         """Begin to end the batch, whose outcome is then discarded."""
-        self._executor.should_stop, self._ending_since = True, self._clock()
+        self._executor.should_stop, self._insisted_at = True, self._clock()
 
     def insist(self) -> bool:
         """Interrupt the batch after `end`. Return False once it has had `GIVE_UP_SECONDS` to stop."""
-        seconds = self._clock() - self._ending_since
-        self._interrupt(may_raise=seconds >= INTERRUPT_SECONDS)
-        return seconds < GIVE_UP_SECONDS
-
-    def _interrupt(self, *, may_raise: bool) -> None:
-        now = self._clock()
-        if raises := may_raise and now >= self._raised_at + INTERRUPT_SECONDS:
-            self._raised_at = now
-        self._executor.interrupt(raises=raises)
+        before, self._insisted_at = self._insisted_at, self._clock()
+        self._ending_seconds += min(self._insisted_at - before, _STEP_SECONDS_MAX)
+        self._executor.interrupt(raises=self._ending_seconds >= INTERRUPT_SECONDS)
+        return self._ending_seconds < GIVE_UP_SECONDS

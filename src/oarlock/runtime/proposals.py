@@ -272,6 +272,10 @@ class Proposals:
         """Return the number of proposals that are waiting to be sent."""
         return sum(len(self._waiting[tag].commands) for tag in self.queued if tag in self._waiting)
 
+    def urgent_commands(self) -> list[bytes]:
+        """Return the pending commands that a leader may let overtake, each with its tag."""
+        return [command for each in self._waiting.values() if each.is_urgent for command in each.commands]
+
     def has_urgent_queued(self) -> bool:
         return any(self._waiting[tag].is_urgent for tag in self.queued if tag in self._waiting)
 

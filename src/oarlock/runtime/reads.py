@@ -25,6 +25,7 @@ class _Read(msgspec.Struct):
     timeout: float
     deadline: float
     needs_state: bool = True
+    is_query: bool = False
     done: bool = False
 
 
@@ -63,11 +64,14 @@ class Reads:
         """Number of reads that timed out."""
         self._expiry = DeadlineTimer(self._expire)
 
-    def add(self, on_ready: OnReady, timeout: float, now: float, needs_state: bool = True) -> None:
+    def add(
+        self, on_ready: OnReady, timeout: float, now: float, needs_state: bool = True, is_query: bool = False
+    ) -> None:
         """Queue a read. `on_ready` is called once: with None when the read may proceed, or with an error.
 
         Args:
             needs_state: if False, the read only needs the log, and `committed` can release it, too.
+            is_query: whether the application waits for it, rather than a check of the member's own.
 
         Raises:
             Busy: too many reads are pending.
@@ -76,7 +80,7 @@ class Reads:
             raise Busy(f"{self.count} reads are already pending: retry later")
         self.count += 1
         deadline = now + timeout
-        self.queued.append(_Read(on_ready, timeout, deadline, needs_state))
+        self.queued.append(_Read(on_ready, timeout, deadline, needs_state, is_query))
         if deadline < self._expiry.due:
             self._expiry.watch(deadline)
 
@@ -123,6 +127,11 @@ class Reads:
                 if needed <= index and not waiter.needs_state:
                     self.has_had_log = True
                     self._finish(waiter, None)
+
+    @property
+    def has_blocked_query(self) -> bool:
+        """Whether a query waits for entries that this member has yet to apply."""
+        return any(each.is_query and not each.done for _, _, waiters in self._confirmed for each in waiters)
 
     def deadlines(self) -> list[tuple[float, float]]:
         """Return the deadline and the timeout of each pending read."""

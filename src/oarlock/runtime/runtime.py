@@ -507,6 +507,8 @@ class Runtime:
         count, window = self._proposals.count, self.pace.window
         raft = (self._ready_loop or self).raft
         lag = raft.log.commit_index - raft.applied_index  # It includes the commands of other members.
+        if lag and self.sequencer is not None and self.sequencer.executor.is_in_command:
+            lag = 0  # Only renewals wait to be applied. The sequencer has to see the commands that wait.
         if not count or (count < window and lag < 2 * window):
             return True
         if not lag:
@@ -520,7 +522,11 @@ class Runtime:
             raise Busy(f"{count} commands with {size} bytes are already pending: retry later")
 
     def read_barrier(
-        self, on_ready: OnReady, timeout: float | None = None, max_staleness: float = 0.0
+        self,
+        on_ready: OnReady,
+        timeout: float | None = None,
+        max_staleness: float = 0.0,
+        is_query: bool = False,
     ) -> None:
         """Call `on_ready` once the local state includes everything that was committed before this call (6.4).
 
@@ -535,12 +541,13 @@ class Runtime:
                 from the time of the request. The staleness bound therefore does not depend on network delays
                 or on other members' clocks. The read always reflects commands that have already completed on
                 this member.
+            is_query: whether the application waits, which counts toward `RuntimeLimits.command_timeout`.
         """
         try:
             ready_loop = self._running()
             self.check_state()
             if not (max_staleness > 0.0 and self._clock() - self._reads.fresh_at <= max_staleness):
-                self._reads.add(on_ready, self._seconds(timeout), self._loop.time())
+                self._reads.add(on_ready, self._seconds(timeout), self._loop.time(), True, is_query)
                 return ready_loop.schedule()
         except RequestError as error:
             return on_ready(error)
@@ -557,10 +564,12 @@ class Runtime:
         finally:
             del future  # The traceback of its exception refers to this frame, which would close a cycle.
 
-    async def barrier(self, timeout: float | None = None, max_staleness: float = 0.0) -> None:
+    async def barrier(
+        self, timeout: float | None = None, max_staleness: float = 0.0, is_query: bool = False
+    ) -> None:
         """Wait until the local state is recent enough: `read_barrier` as a coroutine."""
         future: asyncio.Future[None] = self._loop.create_future()
-        self.read_barrier(partial(settle, future, None), timeout, max_staleness)
+        self.read_barrier(partial(settle, future, None), timeout, max_staleness, is_query)
         try:
             await future
         finally:

@@ -14,7 +14,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import islice, takewhile
+from itertools import chain, islice, takewhile
 
 from oarlock.errors import Busy, OarlockError
 from oarlock.machine.execution.on_leader.executor import (
@@ -286,7 +286,12 @@ class Sequencer:
     def _delays_others(self) -> bool:
         if self.executor.should_stop:
             return True  # The batch was abandoned, and this member can apply nothing until it ends.
-        return self.executor.delays_others(command[TAG_BYTES:] for command, _ in self._held)
+        # Renewals are logged meanwhile, but not applied here. So this member's callers wait for their own
+        # renewals, and their queries wait for everybody's.
+        if self._applier.reads.has_blocked_query:
+            return True
+        waiting = chain((command for command, _ in self._held), self._applier.proposals.urgent_commands())
+        return self.executor.delays_others(command[TAG_BYTES:] for command in waiting)
 
     def _fail_command(self, command: RunningCommand, watch: CommandWatch) -> None:
         """Log the failure at once, so that no other leader runs the command, even if this member stops."""

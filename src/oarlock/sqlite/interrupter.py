@@ -2,18 +2,42 @@
 
 It uses two mechanisms, and neither can be aimed. SQLite's interrupt hits whichever statements are running,
 and an asynchronous exception arrives wherever its thread happens to be. So both are only sent while the
-application's code runs.
+application's code runs, and the exception waits for a place at which it does no harm.
 """
 
 from __future__ import annotations
 
+import sys
+import time
+import traceback
 from collections.abc import Callable
-from typing import TypeVar
+from types import FrameType
+from typing import Any, TypeVar
 
 from oarlock.host.concurrency.threads import raise_in_thread, unpatched
 from oarlock.sqlite.connection import Connection
 
 T = TypeVar("T")
+
+_LOCKING_PACKAGES = ("logging", "threading", "queue")
+"""These take locks that the whole process shares, and an exception at the wrong place leaves one held."""
+_WAITING_FUNCTIONS = (
+    "wait",
+    "join",
+    "_wait_for_tstate_lock",
+    "get",
+    "put",
+    "_qsize",
+    "emit",
+    "flush",
+    "send",
+)
+"""In these functions of theirs, they poll, wait or write, and an exception leaves no lock held. A loop that
+polls or logs gives up the GIL there, and so is hardly ever seen anywhere else."""
+_CLEANUP_SECONDS = 1.0
+"""For how long a finalizer, or the handling of the previous exception, is spared. Either may be endless."""
+_ATTEMPTS, _ATTEMPT_SECONDS = 5, 0.001
+"""How often one interrupt looks for a harmless place, and for how long the function runs in between."""
 
 
 class Interrupted(BaseException):
@@ -31,6 +55,9 @@ class Interrupter:
         self._thread = 0
         self._should_stop: Callable[[], bool] = lambda: False
         self._connection: Connection | None = None
+        self._sleep = unpatched("time", "sleep")
+        self._spared_until: float | None = None
+        """Until when the running function may clean up; None before the first attempt to raise."""
 
     def run(
         self, function: Callable[[], T], should_stop: Callable[[], bool], connection: Connection | None = None
@@ -41,6 +68,7 @@ class Interrupter:
             connection: That of the function's statements, inside `Connection.interruptibly`.
         """
         self._thread, self._should_stop, self._connection = self._get_ident(), should_stop, connection
+        self._spared_until = None
         try:
             self._permit.release()
             return function()
@@ -51,10 +79,10 @@ class Interrupter:
             _receive_exception()
 
     def interrupt(self, *, raises: bool) -> None:
-        """Fail the statements of the running function, if that should stop.
+        """Fail the statements of the running function, if that should stop. Repeat this until it has ended.
 
         Args:
-            raises: Whether to raise `Interrupted` in it, too.
+            raises: Whether to try to raise `Interrupted` in it, too.
         """
         if not self._permit.acquire(blocking=False):
             return
@@ -63,9 +91,47 @@ class Interrupter:
                 if self._connection is not None:
                     self._connection.interrupt()
                 if raises and self._thread != self._get_ident():  # Greenlets share a thread.
-                    raise_in_thread(self._thread, Interrupted)
+                    self._raise()
         finally:
             self._permit.release()
+
+    def _raise(self) -> None:
+        now = time.monotonic()
+        self._spared_until = self._spared_until or now + _CLEANUP_SECONDS
+        spares_cleanup = now < self._spared_until
+        for _ in range(_ATTEMPTS):
+            if (frame := sys._current_frames().get(self._thread)) is None:
+                return
+            if spares_cleanup and _handles_interruption(self._thread):
+                return
+            is_harmful = _may_leak_lock(frame) or (spares_cleanup and _is_in_finalizer(frame))
+            if not is_harmful and raise_in_thread(self._thread, Interrupted, frame):
+                self._spared_until = now + _CLEANUP_SECONDS
+                return
+            del frame  # Otherwise, this thread would finalize its variables.
+            self._sleep(_ATTEMPT_SECONDS)
+
+
+def _may_leak_lock(frame: FrameType) -> bool:
+    package = str(frame.f_globals.get("__name__")).partition(".")[0]
+    return package in _LOCKING_PACKAGES and frame.f_code.co_name not in _WAITING_FUNCTIONS
+
+
+def _is_in_finalizer(frame: FrameType) -> bool:
+    """Whether CPython would abort a finalizer for an exception in this frame, and then discard it."""
+    names = (each.f_code.co_qualname for each, _ in traceback.walk_stack(frame))
+    return any(name.endswith("__del__") or name == "finalize.__call__" for name in names)
+
+
+def _handles_interruption(thread: int) -> bool:
+    """Whether a thread is in an `except` or `finally` block because of `Interrupted`."""
+    handled: Any = sys._current_exceptions().get(thread)
+    error = handled[1] if isinstance(handled, tuple) else handled  # Python 3.11 returns a tuple.
+    seen = set()
+    while error is not None and not isinstance(error, Interrupted) and id(error) not in seen:
+        seen.add(id(error))
+        error = error.__context__
+    return isinstance(error, Interrupted)
 
 
 def _receive_exception() -> None:

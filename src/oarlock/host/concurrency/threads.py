@@ -18,6 +18,9 @@ from concurrent.futures import CancelledError
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from importlib import import_module
+from itertools import compress, starmap
+from operator import is_, methodcaller
+from types import FrameType
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -82,12 +85,19 @@ def application_stack_of(ident: int) -> str:
     return "".join(lines).rstrip()
 
 
-def raise_in_thread(ident: int, kind: type[BaseException]) -> None:
-    """Raise an exception in a native thread, as soon as that runs Python code. Some builds cannot."""
+def raise_in_thread(ident: int, kind: type[BaseException], frame: FrameType) -> bool:
+    """Raise an exception in a native thread, if `frame` is still its innermost one. Return whether it is.
+
+    The exception arrives as soon as that thread runs Python code. Some builds cannot raise it.
+    """
     with suppress(ImportError, AttributeError):
         import ctypes
 
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(ident), ctypes.py_object(kind))
+        # These iterators run no bytecode, so the thread cannot take the GIL between the check and the call.
+        frames = map(methodcaller("get", ident), starmap(sys._current_frames, [()]))
+        threads = compress([ctypes.c_ulong(ident)], map(is_, frames, [frame]))
+        return any(map(ctypes.pythonapi.PyThreadState_SetAsyncExc, threads, [ctypes.py_object(kind)]))
+    return False
 
 
 def messenger() -> Messenger:

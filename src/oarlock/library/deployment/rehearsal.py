@@ -19,6 +19,9 @@ from oarlock.runtime.recovery import commands_in
 
 _log = logging.getLogger("oarlock.library")
 
+_REPEAT_SECONDS = 0.02
+"""The time between interrupts, not each of which finds a place for its exception."""
+
 
 class Rehearsal:
     """Rehearses the pending upgrades of one member, whose state nobody sees meanwhile."""
@@ -71,7 +74,7 @@ class Rehearsal:
         executor.should_stop_rehearsal, is_late = True, False
         while not task.done():
             executor.interrupt(raises=is_late)
-            await asyncio.wait([task], timeout=INTERRUPT_SECONDS)
+            await asyncio.wait([task], timeout=_REPEAT_SECONDS if is_late else INTERRUPT_SECONDS)
             is_late = True
         executor.should_stop_rehearsal = False
 

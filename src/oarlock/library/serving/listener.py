@@ -375,11 +375,11 @@ class RemoteService(Service):
         Clients that left would send their large commands again, and make the backlog worse.
         """
         try:
-            await self.frontend.reads.routed_barrier(timeout)
+            await self.frontend.reads.routed_barrier(timeout, is_query=False)
         except RequestTimeout:
             if not self.frontend.runtime.has_backlog:
                 raise
-            await self.frontend.reads.routed_barrier(2 * timeout)
+            await self.frontend.reads.routed_barrier(2 * timeout, is_query=False)
 
     def _announce(self) -> None:
         runtime = self.frontend.runtime

@@ -127,11 +127,16 @@ class Reads:
             raise Busy("the cluster clock waits for a slow link")
         await self._finish_tick(ticking, timeout, max(began + timeout - self._loop.time(), 0.0))
 
-    async def barrier(self, timeout: float, max_staleness: float = 0.0) -> None:
-        """Wait until the state is recent enough to read, and no consistency check is blocking reads."""
+    async def barrier(self, timeout: float, max_staleness: float = 0.0, *, is_query: bool = True) -> None:
+        """Wait until the state is recent enough to read, and no consistency check is blocking reads.
+
+        Args:
+            is_query: See `Runtime.read_barrier`.
+        """
         seconds = suspended()
         try:
-            await self.runtime.barrier(timeout, max_staleness if seconds == self._suspended else 0.0)
+            staleness = max_staleness if seconds == self._suspended else 0.0
+            await self.runtime.barrier(timeout, staleness, is_query)
         except Busy:
             if not self.holding:
                 raise
@@ -148,11 +153,12 @@ class Reads:
             with suppress(TimeoutError):
                 await wait_for(self._trusted.wait(), timeout)
 
-    async def routed_barrier(self, timeout: float) -> None:
+    async def routed_barrier(self, timeout: float, *, is_query: bool = True) -> None:
         """Like `barrier`, on the member that answers this one's queries. It raises `index`."""
+        here = partial(self.barrier, is_query=is_query)
         if self.router is None:
-            return await self.barrier(timeout)
-        await self.router.read(self.barrier, self.router.forward_barrier, timeout)
+            return await here(timeout)
+        await self.router.read(here, self.router.forward_barrier, timeout)
 
     def explained(self, error: BaseException) -> BaseException:
         """Return the error of a barrier, with the cause of a timeout if that is known."""
@@ -167,7 +173,7 @@ class Reads:
         """
         if self.is_interrupted or suspended() != self._suspended:
             return False
-        self.runtime.read_barrier(on_ready, timeout, max_staleness)
+        self.runtime.read_barrier(on_ready, timeout, max_staleness, is_query=True)
         return True
 
     @property
