@@ -359,7 +359,7 @@ class OutcomeUnknown(RequestError):
     _code = "outcome_unknown"
     outcome_unknown = True
     _losses = 1
-    """As for `Busy`. It is 0 if the member has announced its stop, because the command has not crashed it."""
+    """As for `Busy`. It is 0 if the member has announced its stop, and was not running the command."""
 
 
 class CommandFailed(RequestError):

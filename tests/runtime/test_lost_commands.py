@@ -82,6 +82,20 @@ async def test_after_a_transfer_a_member_sends_all_commands_at_once_and_in_order
     world.proposals.close()
 
 
+async def test_a_stop_counts_only_against_the_command_that_it_has_interrupted() -> None:
+    world = world_with(
+        ended_with_transfer=lambda term: True,
+        was_interrupted=lambda term, command: command.endswith(b"greedy"),
+    )
+    commands = [world.add(timeout=32.0, data=data) for data in (b"first", b"greedy", b"last")]
+    world.send()
+    lose_leader(world)
+    assert [*world.doubtful] == commands
+    lose_leader(world)
+    assert [*world.doubtful] == [b"first", b"last"]
+    world.proposals.close()
+
+
 async def test_only_the_commands_of_sessions_in_a_lost_group_go_back_to_their_callers() -> None:
     world = world_with(is_left_to_caller=lambda request, losses: request.startswith(b"session"))
     for data in (b"local 1", b"session 1", b"session 2", b"local 2"):

@@ -4,7 +4,8 @@ A command can end the process that runs it, and would then end one leader after 
 tell whose command it was, so it keeps trying until its timeout, but ever more slowly.
 
 Later commands overtake one that pauses. So a leadership transfer and the clean stop of a client's member do
-not count as losses. If the cause is unknown, it does count.
+not count as losses, except for the command that was running when its leader began to stop. If the cause is
+unknown, it does count.
 """
 
 from __future__ import annotations

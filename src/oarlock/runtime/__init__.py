@@ -10,7 +10,7 @@ processes each `Ready` from the Raft core. The other modules, by their job:
 - **Applying.** `applier` applies committed entries, as far as `standby` allows. `apply_pace` derives limits
   from their cost, and `apply_lag` tells the leader which followers have a backlog.
 - **Commands on a database.** `sequencer` has the leader run calls in a `command_thread` before they are
-  logged, and `command_watch` reports or ends a slow one.
+  logged, and `command_watch` reports or ends a slow one. `interruptions` names the one that a stop cuts off.
 - **Snapshots.** `snapshot_writer` writes them, `snapshot_fetcher` downloads them, `snapshot_serving` tracks
   those that peers fetch, and `pacing` throttles that work.
 - **Starts and stops.** `recovery` loads the stored state, and `startup` names the steps that follow. On a

@@ -16,7 +16,7 @@ it is safe to send it again. The outcome of a proposal is unknown if the caller 
 was sent. The outcome is also unknown if this member installs a snapshot that may include the proposal.
 
 A proposal that is lost for the second time waits before it is sent again, and later ones pass it: see
-`oarlock.machine.lost_commands`. A leadership transfer does not count as a loss.
+`oarlock.machine.lost_commands`. A leadership transfer is only a loss for a command that a stop interrupts.
 
 Consecutive proposals with the same timeout form a group (a *bundle*), which grows until it is sent or reaches
 the batch size limit. All proposals in a group are queued, sent and completed together, which saves
@@ -105,7 +105,7 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
     batch: int = 0
     """The number of the last `Propose` that carried these proposals; 0 if they were appended locally."""
     losses: int = 0
-    """How often they were lost with a leader that is not known to have transferred its leadership."""
+    """How often they were lost with a leader that they may have ended."""
     resumes_at: float = math.inf
     """When they are queued again, if they pause after a loss."""
 
@@ -138,6 +138,7 @@ class Proposals:
             which may have to be sent again, and pause if they are lost repeatedly.
         is_left_to_caller: returns whether a request that was lost so often fails, for its session to repeat.
         ended_with_transfer: returns whether the leader of a term is known to have transferred its leadership.
+        was_interrupted: returns whether the leader of a term was running a command when it began to stop.
         explain: returns why proposals time out, or "".
         wake: called when proposals are queued after a pause.
     """
@@ -155,12 +156,13 @@ class Proposals:
         keeps_order: bool = False,
         is_left_to_caller: Callable[[Any, int], bool] = lambda request, losses: False,
         ended_with_transfer: Callable[[Term], bool] = lambda term: False,
+        was_interrupted: Callable[[Term, bytes], bool] = lambda term, command: False,
         explain: Callable[[], str] = lambda: "",
         wake: Callable[[], None] = lambda: None,
     ) -> None:
         self._is_left_to_caller, self._explain, self._wake = is_left_to_caller, explain, wake
         self._keeps_order = keeps_order
-        self._ended_with_transfer = ended_with_transfer
+        self._ended_with_transfer, self._was_interrupted = ended_with_transfer, was_interrupted
         self._ordered_in: Term = 0
         self._grace = grace
         self._on_overdue = on_overdue
@@ -406,15 +408,11 @@ class Proposals:
         for tag in sorted(lost, reverse=True):  # the rest of a split bundle comes last in `_waiting`
             bundle = self._waiting[tag]
             sent_in, bundle.sent_in = bundle.sent_in, _QUEUED
-            if self._ended_with_transfer(sent_in):
-                # No command has crashed that leader, and a pause would let later commands overtake these.
-                self.queued.appendleft(tag)
-                continue
-            bundle.losses += 1
-            for part in reversed(self._split_by_fate(bundle)):
-                if self._is_left_to_caller(part.requests[0], part.losses):
+            for part, is_loss, is_left in reversed(self._split_by_fate(bundle, sent_in)):
+                part.losses += is_loss
+                if is_left:
                     handed_back.append((part.tag(0), part.losses))
-                elif self._keeps_order and (pause := pause_after(part.losses, part.timeout)):
+                elif is_loss and self._keeps_order and (pause := pause_after(part.losses, part.timeout)):
                     part.resumes_at = asyncio.get_running_loop().time() + pause
                     self._expiry.watch(part.resumes_at)
                 else:
@@ -422,13 +420,21 @@ class Proposals:
         for tag, losses in reversed(handed_back):
             self._fail(tag, partial(lost_error, losses))
 
-    def _split_by_fate(self, bundle: _ProposalBundle) -> list[_ProposalBundle]:
-        """Split a lost group, so that either all proposals of a part are left to their callers, or none."""
-        fates = [self._is_left_to_caller(request, bundle.losses) for request in bundle.requests]
-        parts = [bundle]
-        for size in [len([*run]) for _, run in groupby(fates)][:-1]:
-            parts.append(rest := parts[-1].split(size))
-            self._waiting[rest.tag(0)] = rest
+    def _split_by_fate(self, bundle: _ProposalBundle, term: Term) -> list[tuple[_ProposalBundle, bool, bool]]:
+        """Split a group that was lost in a term into parts whose proposals share their fate.
+
+        Each part comes with whether it counts a loss, and whether it is then left to its callers.
+        """
+        is_planned, fates = self._ended_with_transfer(term), []
+        for command, request in zip(bundle.commands, bundle.requests, strict=True):
+            is_loss = not is_planned or self._was_interrupted(term, command)
+            fates.append((is_loss, is_loss and self._is_left_to_caller(request, bundle.losses + 1)))
+        parts = []
+        for fate, run in groupby(fates):
+            parts.append((bundle, *fate))
+            if (size := len([*run])) < len(bundle.commands):
+                bundle = bundle.split(size)
+                self._waiting[bundle.tag(0)] = bundle
         return parts
 
     def _next_batch(self, term: Term) -> tuple[dict[bytes, _ProposalBundle], list[bytes]]:

@@ -26,6 +26,7 @@ from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.drain import Drain
 from oarlock.runtime.failure_detector import FailureDetector
 from oarlock.runtime.handovers import Departure, Handovers
+from oarlock.runtime.interruptions import Interruptions
 from oarlock.runtime.last_snapshot import LastSnapshot
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.leader_jobs import LeaderJobs, follow_priorities
@@ -98,6 +99,7 @@ class Runtime:
         jobs: the work that the application does as the leader, which stops before a planned handover.
         own_entry: keeps this member's entry in the configuration up to date. It is set by `start`.
         departure: what is known about this member's coming stop.
+        interruptions: the commands that were running when leaders began to stop.
         explain_timeout: returns the reason why commands and membership changes time out, if it is known.
         has_requests: whether this member was given a client's command since its start.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing. A
@@ -184,6 +186,7 @@ class Runtime:
         self._failure_detector: FailureDetector | None = None
         self._closed = False
         self.out_of_band = OutOfBandChannel(transport, group, config.id)
+        self.interruptions = Interruptions(self.out_of_band)
         self._conditions = ConditionWaiters()
         self.jobs = LeaderJobs(self._conditions, on_first=self._follow_priorities)
         self.observations = RuntimeMetrics()
@@ -201,6 +204,7 @@ class Runtime:
             keeps_order=abilities.standby is not None,
             is_left_to_caller=lambda request, losses: self.is_left_to_caller(request, losses),
             ended_with_transfer=lambda term: self.raft.ended_with_transfer(term),
+            was_interrupted=self.interruptions.includes,
             explain=lambda: self.explain_timeout() or self.explain_wait(),
             wake=self._wake,
         )
@@ -736,7 +740,13 @@ class Runtime:
         """
         if self._ready_loop is None or self._closed or self.failed.done():
             return NOBODY
+        self.announce_stop()
         return await self._handovers.before_shutdown(timeout, self.limits.request_timeout)
+
+    def announce_stop(self) -> None:
+        """Count this member's coming stop against the command that it is running, if any."""
+        if self.sequencer is not None and (running := self.sequencer.running_command) is not None:
+            self.interruptions.announce(self.raft, *running)
 
     def _follow_priorities(self) -> None:
         self._following_priorities = self.spawn(follow_priorities(self.raft, self.transfer_leadership))

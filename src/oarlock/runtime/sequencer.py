@@ -124,6 +124,12 @@ class Sequencer:
         return (self.executor.running, seconds) if seconds >= UNHEALTHY_SECONDS else ("", 0.0)
 
     @property
+    def running_command(self) -> tuple[bytes, NodeId] | None:
+        """The command that is running and still wanted, with its tag, and the member that has sent it."""
+        current = self.executor.current
+        return None if current is None or self.executor.should_stop else self._held[current.place]
+
+    @property
     def _is_sound(self) -> bool:
         return self._applier.halted is None and not self._raft.unverified
 

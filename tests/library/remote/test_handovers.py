@@ -1,9 +1,10 @@
-"""Transfers and clean stops count as no loss, so no command pauses and is overtaken by later ones."""
+"""Transfers and clean stops are no loss for the commands that wait, so those keep their order."""
 
 from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -94,35 +95,49 @@ async def test_transfers_make_no_call_pause(
     assert max(losses, default=0) < PAUSED_AT
 
 
-async def test_a_rolling_restart_makes_no_call_of_a_remote_client_pause(
-    members: Members, tmp_path: Path, losses: list[int]
+@pytest.mark.parametrize("place", ["remote", "member"])
+async def test_a_rolling_restart_counts_only_against_the_command_that_it_interrupts(
+    members: Members, tmp_path: Path, losses: list[int], place: str
 ) -> None:
     await members.start("abc", Prices, **SETTINGS)
-    backlog = Backlog(await members.connect("abc", Prices, **PATIENT).__aenter__(), tmp_path)
+    if place == "remote":
+        caller = await members.connect("abc", Prices, **PATIENT).__aenter__()
+    else:
+        caller = members.running["c"]
+    backlog = Backlog(caller, tmp_path)
     await backlog.until_run(1)
-    for name in "abc":
+    for name in "abc" if place == "remote" else "aba":
         if (leader := await leader_of(members)) != name:
             await members.running[leader].transfer_leadership(name)
+        await until(partial(runs_a_command, members.running[name]))
         backlog.add_price()
         await members.stop(name)
         backlog.add_price()
         await members.start(name, Prices, **SETTINGS)
     await backlog.check_order()
-    assert max(losses, default=0) < PAUSED_AT
+    # Each number occurs once, because only one call counts. On a busy machine, an election may add a loss.
+    assert max(losses) >= PAUSED_AT
+    assert losses.count(max(losses)) == 1
+
+
+def runs_a_command(member: Any) -> bool:
+    return member._access.frontend.runtime.sequencer.running_command is not None
 
 
 @pytest.mark.parametrize("has_failed", [False, True])
-async def test_a_client_counts_a_loss_only_if_its_member_has_failed_before_it_stops(
+async def test_a_client_counts_a_loss_for_a_waiting_call_only_if_its_member_has_failed_before_it_stops(
     members: Members, tmp_path: Path, losses: list[int], has_failed: bool
 ) -> None:
     member = await members.start("a", Prices, **SETTINGS)
     backlog = Backlog(await members.connect("a", Prices, **PATIENT).__aenter__(), tmp_path)
     await backlog.until_run(1)
-    if has_failed:
-        member._access.frontend.runtime.fail(MemoryError())
-        await until(lambda: losses)
     backlog.add_price()
+    runtime = member._access.frontend.runtime
+    await until(lambda: len(runtime.sequencer._held) >= 2)
+    if has_failed:
+        runtime.fail(MemoryError())
+        await until(lambda: losses)
     await members.stop("a")
     await members.start("a", Prices, **SETTINGS)
     await backlog.check_order()
-    assert bool(losses) == has_failed
+    assert losses.count(1) == (2 if has_failed else 1)

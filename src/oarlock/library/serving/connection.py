@@ -111,6 +111,7 @@ class Pending(msgspec.Struct, eq=False):
     """A request in flight, and the `Reply` to it.
 
     Attributes:
+        command: The encoded call, if it is a command.
         waits: Whether it is a long poll.
         task: Is None for as long as callbacks suffice.
     """
@@ -118,9 +119,13 @@ class Pending(msgspec.Struct, eq=False):
     connection: Connection
     number: int
     size: int
-    is_command: bool
+    command: bytes | None
     waits: bool
     task: asyncio.Task[None] | None = None
+
+    @property
+    def is_command(self) -> bool:
+        return self.command is not None
 
     def finish(self, result: Any, error: BaseException | None) -> None:
         if error is None:
@@ -231,10 +236,16 @@ class Connection(asyncio.Protocol):
         """Answer the commands in flight with `Stopped`, and begin to close the connection."""
         if self.writable.is_set():
             failure = Failure.of(Stopped("the replica is stopping", outcome_unknown=True))
+            loss = replace(failure, attributes=failure.attributes | {"_losses": 1})
+            interruption, answers = self._reads.runtime.interruptions.own, deque[bytes]()
             for pending in self._pending.values():
-                is_answered = pending.task is not None and pending.task.done()
-                if pending.is_command and not is_answered:
-                    self._output += frame(pending.number, failure)
+                if pending.command is None or (pending.task is not None and pending.task.done()):
+                    continue
+                if interruption is not None and interruption.is_of_call(pending.command):
+                    answers.appendleft(frame(pending.number, loss))  # A client leaves at the first answer.
+                else:
+                    answers.append(frame(pending.number, failure))
+            self._output += b"".join(answers)
             self._flush()
         self._end()
         self.transport.close()
@@ -284,7 +295,8 @@ class Connection(asyncio.Protocol):
         if waits and (self._counts[True] >= WAITS_MAX or self._bytes[True] >= REQUEST_BYTES_MAX):
             used = f"{self._counts[True]:,} waits in progress, with {self._bytes[True]:,} bytes"
             request, waits = too_many_waits(f"this client already has {used}"), False
-        self._pending[number] = pending = Pending(self, number, len(data), type(request) is Submit, waits)
+        command = request.call if type(request) is Submit else None
+        self._pending[number] = pending = Pending(self, number, len(data), command, waits)
         self._counts[waits] += 1
         self._bytes[waits] += len(data)
         if isinstance(request, OarlockError):

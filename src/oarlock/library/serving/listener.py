@@ -161,6 +161,7 @@ class RemoteService(Service):
         """Tell the clients that this member stops. Otherwise, they would take that for a crash, and pause."""
         connections = [*self.connections]
         try:
+            self.frontend.runtime.announce_stop()
             for connection in connections:
                 connection.stop()
             await asyncio.sleep(0)  # uvloop only writes at the end of an iteration.

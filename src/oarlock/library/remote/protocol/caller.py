@@ -209,7 +209,7 @@ class Caller(ABC, Generic[C, S]):
         elif not connection.is_closed:
             raise self._on_timeout(connection, request, timeout, repeat)
         if not repeat:
-            raise _interrupted(connection.conversation)
+            raise _interrupted(connection.conversation, response)
 
     def _on_failure(self, connection: C, request: Request, failure: Failure, view: View) -> bool:
         """Raise the member's exception, unless a retry may do better. Return whether it may have acted."""
@@ -358,9 +358,9 @@ class Caller(ABC, Generic[C, S]):
         return "there is no leader, or it is busy with earlier commands"
 
 
-def _interrupted(conversation: Conversation) -> OutcomeUnknown:
+def _interrupted(conversation: Conversation, response: object) -> OutcomeUnknown:
     """Return the error for a request whose connection has ended before its response."""
     error = OutcomeUnknown("the connection to the member ended before it responded")
     if conversation.has_stopped:
-        error._losses = 0
+        error._losses = int(isinstance(response, Failure) and bool(response.attributes.get("_losses")))
     return error
