@@ -55,6 +55,7 @@ def test_a_member_with_damaged_data_is_added_again_only_if_it_was_not_removed():
 
 ONE, TWO, THREE, FOUR = (Presence(each, expected=3) for each in MEMBERS)
 FACTS = ClusterFacts(ONE, CLUSTER, 9, (TWO, THREE, FOUR))
+EXCHANGE = Change(promote=(4,), demote=(3,), expected_index=9)
 FOUR_VOTERS = replace(CLUSTER, voters=(1, 2, 3, 4), learners=())
 
 
@@ -64,11 +65,20 @@ def with_lost_voter(name):
 
 def test_a_leader_acts_only_on_members_that_are_down():
     assert healing_changes(FACTS) == healing_changes(FACTS._replace(exited=[4])) == []
-    assert healing_changes(FACTS._replace(exited=[3])) == [
-        Change(promote=(4,), demote=(3,), expected_index=9)
-    ]
-    assert healing_changes(FACTS._replace(gone=[3])) == [Change(promote=(4,), expected_index=9)]
+    for down in ({"exited": [3]}, {"gone": [3]}, {"exited": [3], "gone": [3]}):
+        assert healing_changes(FACTS._replace(**down)) == [EXCHANGE]
     assert healing_changes(FACTS._replace(gone=[4])) == [Eviction(remove=(4,), expected_index=9)]
+
+
+def test_after_a_long_silence_a_lost_voter_is_exchanged_and_a_learner_needs_no_disk():
+    assert healing_changes(FACTS._replace(configuration=with_lost_voter("x"), gone=[3])) == [EXCHANGE]
+    assert healing_changes(FACTS._replace(found=[replace(FOUR, has_disk=False)], gone=[3])) == [EXCHANGE]
+
+
+def test_a_silent_voter_gets_no_successor_if_enough_others_remain():
+    facts = FACTS._replace(configuration=replace(CLUSTER, voters=(1, 2, 3, 5)), gone=[3])
+    assert healing_changes(facts) == [Eviction(remove=(3,), expected_index=9)]
+    assert healing_changes(facts._replace(max_voters=5))[0] == EXCHANGE
 
 
 def test_a_lost_voter_keeps_its_slot_for_a_while():

@@ -218,6 +218,35 @@ def test_a_silent_voter_keeps_its_vote_for_long():
     play(script, members=4)
 
 
+@pytest.mark.parametrize(("is_silent", "max_voters"), [(True, 3), (False, 5)], ids=["silent", "free seat"])
+@pytest.mark.parametrize("step", ["appended", "stored", "committed", "completed"])
+def test_two_sound_voters_keep_their_quorum_if_the_successor_of_the_third_fails(step, is_silent, max_voters):
+    def script(orchestrator, fleet):
+        leader = fleet.leader()
+        raft = leader.runtime.raft
+        dead, sound = (each for each in voters_of(fleet) if each is not leader)
+        fleet.delete(dead, power=is_silent)
+        orchestrator.wait(1.0)
+        learner = fleet.create()
+        learner.start()
+        steps = {
+            "appended": lambda: learner.id in raft.configuration.voters,
+            "stored": lambda: learner.runtime and learner.id in learner.runtime.configuration.voters,
+            "committed": lambda: learner.id in raft.committed_configuration.voters,
+            "completed": lambda: steps["committed"]() and not raft.committed_configuration.joint,
+        }
+        assert orchestrator._run_until(steps[step], 2 * healing.SILENCE_SECONDS)
+        learner.kill(power=True)
+        orchestrator.wait(3 * QUIET.election_timeout)
+        committed = sound.runtime.commit_index
+        orchestrator._request(sound, sound.runtime.barrier)
+        assert orchestrator._run_until(lambda: sound.runtime.commit_index > committed, 20.0)
+        assert fleet.leader() is leader
+        learner.start()
+
+    play(script, max_voters=max_voters)
+
+
 def test_a_member_that_returns_after_its_eviction_is_not_healthy_beside_a_dead_voter():
     def script(orchestrator, fleet):
         evicted, dead, other = voters_of(fleet)

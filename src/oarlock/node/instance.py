@@ -261,7 +261,7 @@ class MemberInstance:
             if directory is not None:
                 self._background.write(VOTER, VoterFile(runtime.node_id))
 
-        promotion = SelfPromotion(runtime, settings.max_voters, remember if once else None)
+        promotion = SelfPromotion(runtime, settings.max_voters, remember if once else None, heals=not once)
         runtime.startup.require_for_health(Step.PROMOTION, promotion.problem)
 
     def _open_directory(self) -> DataDir | None:

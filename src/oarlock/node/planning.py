@@ -44,13 +44,14 @@ class ClusterFacts(NamedTuple):
 def healing_changes(facts: ClusterFacts) -> list[Change]:
     """Return the changes that a leader wants, the most urgent first."""
     configuration, wanted = facts.configuration, list[Change]()
-    for voter in configuration.members:
-        # The slot of a lost voter belongs to its replacement.
-        if voter.id in configuration.voters and voter.id in facts.exited and not is_lost_voter(voter):
-            wanted += _exchanges(facts, voter.id)
     alive = [voter for voter in configuration.voters if voter not in facts.gone]
-    if len(alive) < min(max(facts.max_voters, facts.own.expected), len(configuration.voters)):
-        wanted += [Change(promote=(each.member.id,)) for each in successors(facts)]
+    has_too_few = len(alive) < max(facts.max_voters, facts.own.expected)
+    for voter in (each for each in configuration.members if each.id in configuration.voters):
+        if voter.id in facts.gone and has_too_few:
+            # By now, a successor without a disk is better than none.
+            wanted += _exchanges(voter.id, successors(facts))
+        elif voter.id in facts.exited and not is_lost_voter(voter):  # Its replacement gets that slot.
+            wanted += _exchanges(voter.id, _durable_successors(facts))
     for caller in facts.callers:
         if not obstacle_to_return(configuration, caller):
             update = displaced_by(caller.member, configuration)
@@ -63,7 +64,7 @@ def healing_changes(facts: ClusterFacts) -> list[Change]:
 def parting_changes(facts: ClusterFacts) -> list[Change]:
     """Return the changes of which any one frees a stopping member of its vote."""
     own, voters = facts.own, facts.configuration.voters
-    if exchanges := _exchanges(facts, own.member.id):
+    if exchanges := _exchanges(own.member.id, _durable_successors(facts)):
         return exchanges
     staying = staying_voters(facts)
     is_spare = len(voters) > own.expected and len(staying) >= majority(own.expected)
@@ -86,9 +87,13 @@ def successors(facts: ClusterFacts) -> list[Presence]:
     return sorted(willing, key=lambda each: not each.has_disk)
 
 
-def _exchanges(facts: ClusterFacts, voter: NodeId) -> list[Change]:
-    learners = [each.member.id for each in successors(facts) if _is_as_durable(each, facts.own)]
-    return [Change(promote=(learner,), demote=(voter,)) for learner in learners]
+def _durable_successors(facts: ClusterFacts) -> list[Presence]:
+    return [each for each in successors(facts) if _is_as_durable(each, facts.own)]
+
+
+def _exchanges(voter: NodeId, learners: Sequence[Presence]) -> list[Change]:
+    # A promotion alone could enlarge the quorum, and the other voters would then depend on the learner.
+    return [Change(promote=(each.member.id,), demote=(voter,)) for each in learners]
 
 
 def _is_as_durable(other: Presence, own: Presence) -> bool:

@@ -21,6 +21,7 @@ import msgspec
 from oarlock.errors import DataLost, RequestError
 from oarlock.host.addresses import is_loopback, parse_peer_url
 from oarlock.raft.membership import MEMBERS_MAX
+from oarlock.raft.quorum import majority
 from oarlock.raft.types import Configuration, NodeId
 from oarlock.runtime.own_entry import has_free_seat
 from oarlock.runtime.runtime import Runtime
@@ -116,10 +117,14 @@ class SelfPromotion:
     Args:
         max_voters: the number of voters at which this member stays a learner.
         on_voter: called when this member has become a voter. With None, it is promoted as often as needed.
+        heals: whether the leader gives a learner the vote of a member that is down.
     """
 
-    def __init__(self, runtime: Runtime, max_voters: int, on_voter: Callable[[], None] | None) -> None:
+    def __init__(
+        self, runtime: Runtime, max_voters: int, on_voter: Callable[[], None] | None, *, heals: bool
+    ) -> None:
         self._runtime = runtime
+        self._heals = heals
         self._max_voters = max_voters
         self._on_voter = on_voter
         self._was_voter = False
@@ -139,7 +144,14 @@ class SelfPromotion:
                 self._runtime.check_state()
         except RequestError:
             return 0  # A member that cannot apply the log should not vote.
+        if self._heals and self._enlarges_quorum_beside_absent_voter():
+            return 0  # If this member failed, the others could lose their quorum. It gets that voter's seat.
         return 0 if self._was_voter or self._runtime.departure.is_near else self._max_voters
+
+    def _enlarges_quorum_beside_absent_voter(self) -> bool:
+        voters = self._runtime.configuration.voters
+        is_larger = majority(len(voters) + 1) > majority(len(voters))
+        return is_larger and not all(map(self._runtime.is_connected, voters))
 
     def _observe(self, configuration: Configuration) -> None:
         runtime = self._runtime

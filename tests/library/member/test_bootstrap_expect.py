@@ -215,14 +215,14 @@ async def test_a_learner_takes_the_vote_of_a_member_that_is_down_which_returns_l
     await until(lambda: names(fleet["b"]) == fleet.voters("b") == "bcd")
 
 
-async def test_a_promoted_learner_is_healthy_only_once_the_dead_voter_is_evicted(fleet, heals_soon):
+async def test_a_new_member_is_healthy_only_once_it_has_the_vote_of_the_dead_voter(fleet, heals_soon):
     await fleet.start("abc")
     await fleet.stop("c")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(healing, "EXIT_SECONDS", math.inf)
-        patch.setattr(planning, "eviction", lambda *arguments: None)
+        patch.setattr(planning, "successors", lambda facts: [])
         await fleet.start("d")
-        await fleet.until_voters("abcd")
+        await until(lambda: names(fleet["d"]) == "abcd")
+        await fleet["d"].submit(Counter.add, 1)
         assert not fleet["d"].health()
     await fleet.until_healthy()
     assert fleet.voters("d") == "abd"
