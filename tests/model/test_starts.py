@@ -19,6 +19,8 @@ from tests.raft.mutation import Mutation, broken
         (Facts(initial_members=5, has_disk=False, is_local=True), 0, False, "in_memory"),
         (Facts(initial_members=1, has_disk=False), 2, False, "claim_seconds"),
         (Facts(initial_members=3, has_disk=False, add_self=True, is_local=True), 1, False, "claim_seconds"),
+        (Facts(initial_members=1), 2, False, "claim_seconds"),
+        (Facts(initial_members=1, has_identity=True), 2, False, "claim_seconds"),
         (Facts(initial_members=1, add_self=True), 2, False, "claim_seconds"),
         (Facts(initial_members=1, add_self=True, has_identity=True), 2, False, "claim_seconds"),
     ],

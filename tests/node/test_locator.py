@@ -27,7 +27,8 @@ OWN = Member(1, "m3", (HOME,))
 async def node():
     """The leader of a cluster of one."""
     bootstrap = Bootstrap(7, 1, Configuration(voters=(1,), members=(OWN,)))
-    node = Node(node_in(None, bootstrap=bootstrap, callers=Callers.LOCAL)._settings, Plain(), ENVIRONMENT)
+    settings = node_in(None, bootstrap=bootstrap, callers=Callers.LOCAL, is_local=True)._settings
+    node = Node(settings, Plain(), ENVIRONMENT)
     runtime = await node.start()
     await until(lambda: runtime.commit_index > BOOTSTRAP_INDEX)
     yield node

@@ -38,7 +38,10 @@ PLANS = {
     Facts(may_found=True, has_identity=True): Plan(Action.RESUME),
     Facts(add_self=True): Plan(Action.JOIN),
     Facts(initial_members=1, add_self=True): Plan(Action.BOOTSTRAP, 2.0),
-    Facts(initial_members=1): Plan(Action.BOOTSTRAP),
+    Facts(initial_members=1): Plan(Action.BOOTSTRAP, 2.0),
+    Facts(initial_members=1, has_identity=True): Plan(Action.RESUME, 2.0),
+    Facts(initial_members=1, is_local=True): Plan(Action.BOOTSTRAP),
+    Facts(initial_members=3): Plan(Action.BOOTSTRAP),
     Facts(initial_members=1, has_disk=False, is_local=True): Plan(Action.BOOTSTRAP, in_memory=True),
     Facts(initial_members=1, has_disk=False): STRICT._replace(claim_seconds=2.0),
     Facts(initial_members=3, has_disk=False, is_local=True, add_self=True): STRICT._replace(

@@ -10,6 +10,7 @@ import pytest
 
 from oarlock.errors import UsageError
 from oarlock.server import flag_table
+from oarlock.server.server import node_settings
 from oarlock.server.settings import Settings, load_settings
 from oarlock.server.value_parsers import Address
 from oarlock.tls import Certificates
@@ -19,6 +20,13 @@ THREE = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380"
 
 def load(*arguments: str, **environment: str) -> Settings:
     return load_settings(arguments, environment)
+
+
+def test_only_a_server_whose_peer_port_is_on_loopback_is_taken_for_a_test() -> None:
+    assert node_settings(load()).is_local
+    assert not node_settings(
+        load("--listen-peer-urls", "http://127.0.0.1:2380,http://10.0.0.1:2380")
+    ).is_local
 
 
 def test_the_bootstrap_check_is_skipped_by_a_flag_a_file_or_a_variable(tmp_path: Path) -> None:

@@ -43,7 +43,7 @@ from oarlock.node.ports import (
 )
 from oarlock.node.replacement import retry_join
 from oarlock.node.rules import Action, Facts, LossCause, State
-from oarlock.node.self_adding import Callers, newcomer_id
+from oarlock.node.self_adding import newcomer_id
 from oarlock.node.survey import resolve
 from oarlock.node.suspect_data import (
     PEERS,
@@ -322,7 +322,7 @@ class Node:
             may_found=bool(
                 settings.bootstrap_expect or (settings.bootstrap and settings.join and settings.add_self)
             ),
-            is_local=settings.callers is Callers.LOCAL,
+            is_local=settings.is_local,
         )
 
     def _suspicion_of(self, error: BaseException) -> SuspectData:

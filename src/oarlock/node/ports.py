@@ -83,6 +83,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """How many members at the addresses in `join` bootstrap a cluster, or 0: see `oarlock.node.discovery`."""
     callers: Callers = Callers.ANYONE
     """Who can use the peer port. That decides whether others may add themselves through this member."""
+    is_local: bool = False
+    """Whether its start is taken for a test, which skips some waits: see `oarlock.node.rules.Facts`."""
 
 
 class NodeTransport(Transport, Protocol):

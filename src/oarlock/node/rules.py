@@ -458,6 +458,13 @@ def _needs_operator(facts: Facts) -> bool:
     return facts.suspicion is LossCause.MIXED or not facts.auto_replace
 
 
+def _may_be_outgrown(facts: Facts) -> bool:
+    """Return whether members that an initial member does not know may have the state without it."""
+    if facts.add_self:
+        return facts.initial_members > 0
+    return facts.initial_members == 1 and not facts.is_local
+
+
 RESUME = Plan(Action.RESUME)
 START = (
     Row("has suspect data, and knows no peer or cannot be reopened", _is_stranded, Plan(Action.REFUSE)),
@@ -477,8 +484,8 @@ START = (
         Plan(Action.REJOIN),
     ),
     Row(
-        "has its IDs, and is an initial member with `add_self`",
-        lambda facts: facts.has_identity and facts.initial_members > 0 and facts.add_self,
+        "has its IDs, and may be outgrown",
+        lambda facts: facts.has_identity and _may_be_outgrown(facts),
         Plan(Action.RESUME, CLAIM_SECONDS),
     ),
     Row("has its IDs", lambda facts: facts.has_identity, RESUME),
@@ -489,8 +496,8 @@ START = (
     ),
     Row("is no initial member", lambda facts: not facts.initial_members, Plan(Action.JOIN)),
     Row(
-        "has a disk and `add_self`",
-        lambda facts: facts.has_disk and facts.add_self,
+        "has a disk, and may be outgrown",
+        lambda facts: facts.has_disk and _may_be_outgrown(facts),
         Plan(Action.BOOTSTRAP, CLAIM_SECONDS),
     ),
     Row("has a disk", lambda facts: facts.has_disk, Plan(Action.BOOTSTRAP)),
@@ -500,8 +507,8 @@ START = (
         Plan(Action.BOOTSTRAP, in_memory=True),
     ),
     Row(
-        "has no disk, and has `add_self` or is the only initial member",
-        lambda facts: facts.add_self or facts.initial_members == 1,
+        "has no disk, and may be outgrown",
+        _may_be_outgrown,
         Plan(Action.BOOTSTRAP, CLAIM_SECONDS, in_memory=True, needs_all=True),
     ),
     Row("has no disk", lambda facts: True, Plan(Action.BOOTSTRAP, in_memory=True, needs_all=True)),

@@ -21,6 +21,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from oarlock.errors import UsageError
+from oarlock.host.addresses import is_loopback
 from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.pages import StatusPages
@@ -330,6 +331,7 @@ def node_settings(settings: Settings) -> NodeSettings:
     """The settings of a server's `Node`."""
     limits = RuntimeLimits()
     batch_bytes_max = max(limits.batch_bytes_max, settings.max_request_bytes + GRPC_OVERHEAD_BYTES)
+    is_on_loopback = all(is_loopback(each.host) for each in settings.listen_peer)
     return NodeSettings(
         name=settings.name,
         peer_urls=settings.advertise_peer_urls,
@@ -359,6 +361,7 @@ def node_settings(settings: Settings) -> NodeSettings:
         skip_bootstrap_check=settings.unsafe_skip_bootstrap_check,
         auto_replace=settings.auto_replace,
         force_new_cluster=settings.force_new_cluster,
+        is_local=is_on_loopback and not settings.peer_tls.trusted_ca_file,
     )
 
 

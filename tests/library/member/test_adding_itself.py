@@ -70,13 +70,14 @@ async def test_the_same_arguments_serve_after_a_restart_and_after_the_loss_of_th
     assert await fleet["b"].query(Counter.read) == 5
 
 
-async def test_a_first_member_that_has_lost_its_data_starts_no_second_cluster(fleet: Fleet) -> None:
-    await fleet.start("abc", add_self=True)
+@pytest.mark.parametrize("options", [{"add_self": True}, {"secret": SECRET}], ids=["add_self", "secret"])
+async def test_a_first_member_that_has_lost_its_data_starts_no_second_cluster(fleet: Fleet, options) -> None:
+    await fleet.start("abc", **options)
     await fleet.until_voters("abc")
     await fleet["a"].submit(Counter.add, 5)
     await fleet.stop("a")
     shutil.rmtree(fleet.directory / "a")
-    await fleet.start("ad", add_self=True)
+    await fleet.start("ad", **options)
     assert await fleet["a"].submit(Counter.add, 1) == 6
     assert await fleet["d"].query(Counter.read) == 6
 

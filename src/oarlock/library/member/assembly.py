@@ -198,6 +198,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         describe: Callable[[Status], Status],
     ) -> Runtime:
         origin = self.origin
+        callers = Callers.of(self.address.host, authenticated=self.authenticates_peers)
         settings = NodeSettings(
             name=origin.name,
             peer_urls=(origin.peer_url,),
@@ -216,7 +217,8 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             bootstrap_expect=origin.bootstrap_expect,
             token=origin.known_token,
             names_token=origin.token != DEFAULT_TOKEN,
-            callers=Callers.of(self.address.host, authenticated=self.authenticates_peers),
+            callers=callers,
+            is_local=callers is Callers.LOCAL,
         )
         ssl_server, ssl_client = await self._peer_contexts()
         # If snapshots may be refused, the core keeps the entries after its own, and needs them at the start.

@@ -382,6 +382,8 @@ class SimMember(Application):
             add_self=self.seed is not None or (initial_configuration is not None and parameters.all_add_self),
             max_voters=parameters.max_voters,
             callers=Callers.AUTHENTICATED,
+            # A sole initial member would spend a short run waiting for a claim, as with `all_add_self`.
+            is_local=self.has_disk,
         )
 
     def _environment(self, loop: ProcessLoop) -> Environment:
