@@ -37,8 +37,9 @@ class ApplyLag:
             commits.popleft()
         _, due = commits[0]
         raft.apply_lag = {}
-        for peer, progress in raft.progress.items():
-            reported = applied.get(peer, 0)
-            reached = progress.match_index if reported is None else reported
+        # A follower keeps the table, too, or it would take all members for ready just after its election.
+        for peer in (each for each in raft.configuration.ids if each != raft.id):
+            if (reached := applied.get(peer, 0)) is None:
+                reached = raft.progress[peer].match_index if peer in raft.progress else 0
             if reached < due:
                 raft.apply_lag[peer] = due - reached

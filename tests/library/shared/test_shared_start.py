@@ -12,9 +12,10 @@ import pytest
 
 import oarlock
 from oarlock.library.shared import access, service, waiting_room
+from oarlock.raft import transfer
 from oarlock.storage import DataDir
 from tests.library.fleet import Counter, fleet_in
-from tests.polling import PATIENCE, eventually, until
+from tests.polling import PATIENCE, eventually, until, until_started
 from tests.shared_member import has_ended, member_in
 from tests.test_docs import ROOT
 
@@ -176,6 +177,26 @@ async def test_a_member_that_has_started_between_two_attempts_waits_while_the_wo
     else:
         worker.kill()
         await eventually(lambda: has_ended(fleet.directory / "a"), SOON)
+
+
+async def test_a_member_hands_over_and_is_not_preferred_until_its_first_worker_connects(fleet, caplog):
+    quick = {"election_timeout": 0.5, "heartbeat_interval": 0.05}
+    fleet.initial = "abc"
+    await asyncio.gather(fleet.start("a", priority=5, **quick), fleet.start("bc", **quick))
+    await until_started(fleet.members.values())
+    await fleet.stop("c")
+    await fleet["a"].submit(Counter.add, 1)  # c lacks this entry, so only a can be elected below.
+    await fleet.stop("b")
+    starting = asyncio.create_task(fleet.make("a", shared=True, **quick).start())
+    await until(lambda: "for the data directory" in caplog.text)
+    await leave(starting)
+    await fleet.stop("a")
+
+    await fleet.start("c", **quick)
+    raft, seconds = fleet["c"]._access.started().raft, (transfer._PREFERENCE_TIMEOUTS + 2) * 0.5
+    await until(lambda: raft.leading and raft.now > raft.leading.preferred_at + seconds, SOON)
+    await fleet.start("a", shared=True, **quick)
+    await until(lambda: fleet["a"].is_leader)
 
 
 async def test_sigterm_stops_a_member_cleanly_between_two_attempts(fleet, programs):

@@ -281,6 +281,7 @@ class Deployment:
         for member in filter(runtime.configuration.is_voter, roster.servers):
             report = roster.reports[member]
             is_fit = self._tracker.latest.allows(report.identity) and not report.leaving
+            is_fit &= member not in runtime.raft.apply_lag  # One without a worker would hand it back.
             if is_fit and priorities.get(member, 0) >= priorities.get(runtime.node_id, 0):
                 with suppress(ChangeRefused, RequestTimeout):
                     await runtime.transfer_leadership(member)

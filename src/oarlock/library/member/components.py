@@ -44,6 +44,7 @@ class Components:
         serving: The settings for remote clients; None if the member accepts none.
         may_fork: See `SnapshotPolicy.fork`.
         cpu_time: The clock that measures what the checksums of the state cost.
+        has_worker: See `Rollout`.
 
     Attributes:
         tasks, rollout, frontend, safeguards, builds: Exist once `start` has been called.
@@ -66,12 +67,14 @@ class Components:
         serving: ServeSettings | None = None,
         may_fork: bool | None = False,
         cpu_time: Callable[[], float] = time.thread_time,
+        has_worker: Callable[[], bool] = lambda: True,
     ) -> None:
         self._data_dir = data_dir
         self._auto_upgrade = auto_upgrade
         self._serving = serving
         self._may_fork = may_fork
         self._cpu_time = cpu_time
+        self._has_worker = has_worker
         self._runtime: Runtime | None = None
         self.machine = CheckedMachine(
             adapter, data_dir, halted=self._halted, is_suspect=self._is_suspect, build=build
@@ -120,6 +123,7 @@ class Components:
             automatic=self._auto_upgrade,
             stamp=machine.tracker.stamp,
             has_build=lambda: bool(machine.tracker.latest.build),
+            has_worker=self._has_worker,
         )
         peers = PeerCode(
             table,

@@ -98,6 +98,7 @@ class LocalAccess(MemberAccess):
         code: The checksum of those files at startup.
         frontend: Executes the requests, once the member has started.
         feed: Answers the listeners of commands, once the member has started.
+        has_worker: False for a shared member until its first worker connects. No leader prefers it meanwhile.
     """
 
     def __init__(
@@ -126,6 +127,7 @@ class LocalAccess(MemberAccess):
         self.methods: Methods = Methods(machine)
         self.frontend: Frontend
         self.feed: CommandFeed
+        self.has_worker = True
         self._more_metrics = more_metrics
         self._describe = describe
         self._components: Components
@@ -214,6 +216,7 @@ class LocalAccess(MemberAccess):
             build=assembly.build,
             serving=assembly.serving,
             may_fork=None if assembly.policy is None else assembly.policy.fork,
+            has_worker=lambda: self.has_worker,
         )
         parts.callback(components.machine.close)
         try:

@@ -1,13 +1,14 @@
 """Makes a tie-breaker pass the leadership on, so that a member that runs the leader's job gets it.
 
 A tie-breaker has to campaign like any voter: if it has the longest log, nobody else can be elected. It then
-leads until another voter has caught up.
+leads until another voter has caught up. A shared member is in the same position until it has a worker.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 
 from oarlock.errors import ChangeRefused, RequestError, Stopped
@@ -21,8 +22,10 @@ from oarlock.runtime.runtime import Runtime
 _log = logging.getLogger("oarlock.library")
 
 
-async def pass_leadership_on(runtime: Runtime) -> None:
-    """Transfer the leadership whenever this member has it. Runs until the member stops."""
+async def pass_leadership_on(
+    runtime: Runtime, who: str = "this tie-breaker", may_lead: Callable[[], bool] = lambda: False
+) -> None:
+    """Transfer the leadership whenever this member has it. Runs until it stops, or `may_lead`."""
     config, target = runtime.raft.config, NOBODY
 
     def has_new_leader() -> bool:
@@ -30,7 +33,9 @@ async def pass_leadership_on(runtime: Runtime) -> None:
 
     with suppress(Stopped):
         while True:
-            await runtime.until(has_new_leader)
+            await runtime.until(lambda: may_lead() or has_new_leader())
+            if may_lead():
+                return
             if runtime.role is not Role.LEADER:
                 # That member gets its turn last, because it may be handing over in order to shut down.
                 target = runtime.leader_id
@@ -40,7 +45,7 @@ async def pass_leadership_on(runtime: Runtime) -> None:
                 continue
             # The voters take turns, because the last one may be a tie-breaker, too, or unable to lead.
             target = next((voter for voter in ready if voter > target), ready[0])
-            _log.info("this tie-breaker transfers the leadership to %s", member_name(runtime.raft, target))
+            _log.info("%s transfers the leadership to %s", who, member_name(runtime.raft, target))
             with suppress(ChangeRefused, RequestError):
                 await runtime.transfer_leadership(target)
             # Commands wait during a transfer, so they need some time between two of them.

@@ -23,6 +23,7 @@ from oarlock.host.forks import keep_from_children
 from oarlock.host.standard_streams import fill_standard_streams
 from oarlock.library import type_reference
 from oarlock.library.member.local import LocalAccess
+from oarlock.library.member.tie_breaker import pass_leadership_on
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import frame
 from oarlock.library.shared.messages import Start, decode_start
@@ -116,6 +117,7 @@ async def _run(
         )
         files = imported_files() if settings.build else {}
         access = LocalAccess(machine, settings)
+        access.has_worker = False
         starting = asyncio.create_task(access.start())
         await room.wait_for(starting)
         if not starting.done():
@@ -128,6 +130,9 @@ async def _run(
     except OarlockError as error:
         await _refuse(error, listener, room)
         return
+    # A worker that is waiting gets accepted before this task runs.
+    runtime = access.started()
+    runtime.spawn(pass_leadership_on(runtime, "this member without a worker", lambda: access.has_worker))
     if not await room.wait_for_retry():
         await _close(access)
         return

@@ -116,6 +116,7 @@ class SharedService(Service):
         if self._epoch is None:
             self._early.add(connection)
         self._timer.cancel()
+        self._access.has_worker = True  # It stays so, because a reload should not move the leadership.
         self._departure.is_near = False
         self._exit_if_outdated()
         if not self._exiting:

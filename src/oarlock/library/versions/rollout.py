@@ -65,8 +65,8 @@ class VersionReport(msgspec.Struct, frozen=True, tag="version", omit_defaults=Tr
     failed_upgrade: str = ""
     """Why the pending upgrade has failed while the sender was the leader."""
     applied: Index | None = None
-    """The sender's applied index, for `ApplyLag`. It is 0 unless the receiver leads and the sender is sound,
-    and None from a member that stands by."""
+    """The sender's applied index, for `ApplyLag`. It is 0 unless the receiver leads, and the sender is sound
+    and has a worker, so that no leader prefers another sender. It is None from a member that stands by."""
     is_migrating: bool = False
     """Whether the sender, as the leader, runs an upgrade of the database, or has yet to apply it."""
 
@@ -78,6 +78,7 @@ class Rollout:
         automatic: if False, the cluster only switches when `switch` is called.
         stamp: marks a switch as a command of the build in force, which runs the `upgrade` methods.
         has_build: returns whether a build is in force. The version then changes together with the build.
+        has_worker: returns whether a program uses this member, and so could run the leader's job.
     """
 
     def __init__(
@@ -88,12 +89,14 @@ class Rollout:
         automatic: bool = True,
         stamp: Callable[[bytes], bytes] = bytes,
         has_build: Callable[[], bool] = lambda: False,
+        has_worker: Callable[[], bool] = lambda: True,
     ) -> None:
         self._runtime = runtime = table.runtime
         self._machine = machine
         self._automatic = automatic
         self.stamp = stamp
         self._has_build = has_build
+        self._has_worker = has_worker
         self._clock = asyncio.get_running_loop().time
         self._reports = table.add_column(VersionReport, self._on_announcement)
         self._lag = ApplyLag(runtime.raft)
@@ -276,10 +279,10 @@ class Rollout:
 
     def _report_to(self, peer: NodeId) -> VersionReport:
         runtime = self._runtime
-        if runtime.stands_by:  # It has no backlog to apply, and `can_execute` says whether it could lead.
-            return self._own()
+        if runtime.stands_by and self._has_worker():
+            return self._own()  # It has no backlog to apply, and `can_execute` says whether it could lead.
         # A report is sent whenever it changes, so the other followers are spared the index.
-        is_wanted = peer == runtime.leader_id and runtime.halted is None
+        is_wanted = peer == runtime.leader_id and runtime.halted is None and self._has_worker()
         return msgspec.structs.replace(self._own(), applied=runtime.raft.applied_index if is_wanted else 0)
 
     def _on_announcement(self, sender: NodeId, report: VersionReport) -> None:
