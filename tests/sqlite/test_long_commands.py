@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -222,6 +223,17 @@ async def test_a_pause_of_the_process_does_not_use_up_the_time_in_which_a_comman
     calls = (Shop.hang, "python"), (Shop.order, "after")
     await asyncio.gather(*(replica.submit(*each) for each in calls), return_exceptions=True)
     assert (await replica.query(Shop.notes), replica.failed.done()) == (["after"], False)
+
+
+def test_the_exception_is_not_delayed_by_a_command_that_keeps_the_gil_for_long() -> None:
+    now, raised = 0.0, []
+    executor = SimpleNamespace(interrupt=lambda raises: raised.append(raises))
+    watch = command_watch.CommandWatch(None, executor, lambda: now, LIMITS.command_timeout)
+    watch.end()
+    for _ in range(2):
+        now += 0.6 * command_watch.INTERRUPT_SECONDS
+        assert watch.insist()
+    assert raised == [False, True]
 
 
 async def test_the_leader_renews_the_sessions_that_wait_for_a_long_command(

@@ -26,7 +26,7 @@ INTERRUPT_SECONDS = 1.0
 GIVE_UP_SECONDS = 5.0
 """How long an interrupted command may go on before its member gives up, and stops."""
 _STEP_SECONDS_MAX = 0.05
-"""Only this much of the time between two interrupts counts toward those periods. For the rest, the process
+"""Only this much of the time between two interrupts counts toward that period. For the rest, the process
 was paused, and the command has had no chance to end."""
 
 
@@ -43,7 +43,7 @@ class CommandWatch:
         self._thread, self._executor, self._clock, self._limit = thread, executor, clock, limit
         self._began, self._patience = clock(), WARNING_SECONDS
         self._delaying: RunningCommand | None = None
-        self._delays_since = self._insisted_at = math.inf
+        self._delays_since = self._ending_since = self._insisted_at = math.inf
         self._ending_seconds = 0.0
 
     @property
@@ -52,7 +52,7 @@ class CommandWatch:
 
     @property
     def is_ending(self) -> bool:
-        return self._insisted_at < math.inf
+        return self._ending_since < math.inf
 
     def warn_if_due(self) -> None:
         if self.seconds > self._patience:
@@ -86,11 +86,12 @@ class CommandWatch:
 
     def end(self) -> None:
         """Begin to end the batch, whose outcome is then discarded."""
-        self._executor.should_stop, self._insisted_at = True, self._clock()
+        self._executor.should_stop = True
+        self._ending_since = self._insisted_at = self._clock()
 
     def insist(self) -> bool:
         """Interrupt the batch after `end`. Return False once it has had `GIVE_UP_SECONDS` to stop."""
         before, self._insisted_at = self._insisted_at, self._clock()
         self._ending_seconds += min(self._insisted_at - before, _STEP_SECONDS_MAX)
-        self._executor.interrupt(raises=self._ending_seconds >= INTERRUPT_SECONDS)
+        self._executor.interrupt(raises=self._insisted_at - self._ending_since >= INTERRUPT_SECONDS)
         return self._ending_seconds < GIVE_UP_SECONDS
