@@ -71,3 +71,15 @@ async def test_any_start_that_waits_ends_when_uvicorn_is_told_to_stop(tmp_path):
                 await asyncio.wait_for(replica.start(), PATIENCE)
     finally:
         signal.signal(signal.SIGTERM, previous)
+
+
+async def test_a_start_goes_on_in_a_worker_of_gunicorn_that_is_told_to_stop(worker, tmp_path, monkeypatch):
+    """An error while a worker boots would make the master end all others, even during a reload."""
+    monkeypatch.setenv("SERVER_SOFTWARE", "gunicorn/23")
+    monkeypatch.setattr(web_servers, "_POLL_SECONDS", 0.0)
+    signal.raise_signal(signal.SIGTERM)
+    with closing(PortReservation()) as ports:
+        cluster = {"a": f"http://{HOST}:{ports.take()}"}
+        async with oarlock.Replica(name="a", data_dir=tmp_path, initial_cluster=cluster) as replica:
+            await replica.wait_for_leader(PATIENCE)
+            assert replica.is_leader

@@ -15,7 +15,7 @@ from oarlock.errors import Stopped, UsageError
 from oarlock.host.addresses import advertised_urls
 from oarlock.host.clock import clock_step
 from oarlock.host.unix import INSTEAD_OF_SHARED, require_unix
-from oarlock.host.web_servers import unless_server_stops
+from oarlock.host.web_servers import is_under_gunicorn, unless_server_stops
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.applied_commands import AppliedCommands
 from oarlock.library.backup.places import is_url, resolved
@@ -314,9 +314,14 @@ class Replica(ClusterHandle[M]):
             IncompatibleCode: The state machine cannot read the snapshot, lacks a logged command, or does not
                 reproduce its result. The error message explains how to recover.
             StorageError: The stored data is damaged.
-            Stopped: `close` was called during startup, or uvicorn or gunicorn was told to stop.
+            Stopped: `close` was called during startup, or uvicorn was told to stop. With `bootstrap_expect`,
+                also if gunicorn was.
         """
-        await unless_server_stops(self._access.start)
+        if is_under_gunicorn() and not self._heals:
+            # Its master kills a worker that lingers, but ends the whole server if one fails to boot.
+            await self._access.start()
+        else:
+            await unless_server_stops(self._access.start)
 
     async def close(self) -> None:
         """Shut down. Pending requests fail with `Stopped`. The stored data is kept. Idempotent.
