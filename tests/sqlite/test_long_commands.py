@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.library.remote.messages import WaitForLeader
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.machine.values.calls import encode_call
@@ -197,6 +198,10 @@ async def test_the_limit_counts_for_whoever_waits_behind_renewals_that_the_leade
         await until(lambda: runtime.raft.commit_index > runtime.applied_index + 2 * runtime.pace.window)
         with pytest.raises(oarlock.RequestTimeout):  # Nobody waits for the member's own checks.
             await runtime.barrier(3 * LIMITS.command_timeout)
+        with monkeypatch.context() as patch:  # A member that stands by sends its checks to such a service.
+            patch.setattr(service := replica._access._components.service, "forwards", False)
+            with pytest.raises(oarlock.RequestTimeout):
+                await service._perform(None, WaitForLeader(1.0), 3 * LIMITS.command_timeout)
         assert not hanging.done()
         if waiter == "query":
             assert await replica.query(Shop.notes) == []

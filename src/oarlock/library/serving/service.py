@@ -266,7 +266,10 @@ class Service(Acceptor):
             case Listen() | NextCommands():
                 return await self.answer_listener(request, timeout)
             case WaitForLeader(after=after):
-                await (frontend.wait_for_leader(timeout) if forwards else frontend.reads.barrier(timeout))
+                if forwards:
+                    await frontend.wait_for_leader(timeout)
+                else:  # A member that stands by also sends this for its own periodic check.
+                    await frontend.reads.barrier(timeout, is_query=False)
                 self._check_includes(connection, after)
                 return b""
             case GetSchema():
