@@ -140,13 +140,13 @@ def test_the_result_of_a_child_is_freed_as_it_is_written(monkeypatch: pytest.Mon
     chunk, holders = os.urandom(100), list[int]()
     alone = sys.getrefcount(chunk)
     monkeypatch.setattr(large_captures, "return_freed_memory", lambda: holders.append(sys.getrefcount(chunk)))
-    capture = large_captures._ReceivedCapture([chunk, b"end"], ())
+    capture = large_captures._ReceivedCapture([chunk, b"end"], large_captures._Report())
     assert [*map(len, capture.chunks())] == [100, 3]
     assert holders == [alone]
 
 
 def test_the_closed_result_of_a_child_is_no_empty_state() -> None:
-    capture = large_captures._ReceivedCapture([b"state"], ())
+    capture = large_captures._ReceivedCapture([b"state"], large_captures._Report())
     capture.close()
     with pytest.raises(CaptureFailed, match="abandoned"):
         list(capture.chunks())
