@@ -391,6 +391,7 @@ class WrongVersion(RequestError):
     """
 
     _code = "wrong_version"
+    is_outdated: bool = False
 
     def __init__(self, message: str, needed: int = 0, *, is_outdated: bool = False) -> None:
         self.needed, self.is_outdated = needed, is_outdated
