@@ -39,7 +39,7 @@ async def test_a_stop_keeps_a_database_whose_statements_belong_to_sleeping_threa
         ) as replica:
             await replica.submit(Bank.transfer, "ann", "bob", 5)
             assert await replica.query(Bank.last_id) == 1
-            assert (await asyncio.wrap_future(sleeper.submit(bank.balances)))["ann"] == 995
+            assert (await asyncio.wrap_future(sleeper.submit(replica.peek, Bank.balances)))["ann"] == 995
     assert kept(tmp_path) is not None
 
 

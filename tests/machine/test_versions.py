@@ -192,9 +192,15 @@ def test_old_code_only_drops_a_field_with_its_default(
                 attempt()
 
 
-def test_surplus_keys_of_a_caller_are_still_ignored() -> None:
+def test_surplus_keys_of_a_caller_are_refused() -> None:
+    machine = holder(shapes(name="")[0])
+    with pytest.raises(UsageError, match="Item has no such field"):
+        encode_call(type(machine).put, ({"a": [{"name": "ann", "age": 3}]},), {})
+
+
+def test_surplus_keys_of_a_logged_call_are_still_ignored() -> None:
     adapter = MachineAdapter(machine := holder(shapes(name="")[0]))
-    apply(adapter, encode_call(type(machine).put, ({"a": [{"name": "ann", "age": 3}]},), {}))
+    apply(adapter, msgspec.msgpack.encode(("put", [{"a": [{"name": "ann", "age": 3}]}])))
     assert machine.items["a"][0].name == "ann"
 
 
