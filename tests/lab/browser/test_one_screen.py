@@ -30,7 +30,11 @@ def visit(request, screen):
 
 def press(page, x, y):
     """Tap or click. Unlike a locator's `click`, this does not scroll to its target first."""
-    (page.touchscreen.tap if page.viewport_size["width"] == PHONE[0] else page.mouse.click)(x, y)
+    if page.viewport_size["width"] == PHONE[0]:
+        page.wait_for_timeout(600)  # Two quicker taps are a double tap, which is only one action.
+        page.touchscreen.tap(x, y)
+    else:
+        page.mouse.click(x, y)
 
 
 def centre(locator):
