@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from oarlock.errors import DiskFailure, IncompatibleCode, OarlockError, StorageError
+from oarlock.errors import DiskFailure, IncompatibleCode, OarlockError, StorageError, with_code
 from oarlock.host.pauses import activity
 from oarlock.library.backup_file import read_backup, write_backup
 from oarlock.library.builds.identity import identify_build
@@ -56,10 +56,6 @@ _INITIAL = "INITIAL"
 """The file with the initial state of a `Machine`."""
 _BEGINNING = Snapshot(1, 1, Configuration(voters=(1,)), 1)
 """Placeholder snapshot metadata for the file that stores the initial state. It is never read."""
-
-
-class _OmitsState(CaptureFailed):
-    """A snapshot could be written, but it would lack something that commands change."""
 
 
 class CheckedMachine:
@@ -361,7 +357,7 @@ class CheckedMachine:
         """Keep the log, which can rebuild what a snapshot lacks. A battery's items are checked as they go."""
         if self.adapter.backend.may_omit_state and (problem := getattr(capture, "omitted_state", "")):
             self.note(getattr(capture, "omissions", ()))
-            raise _OmitsState(problem) from ValueError(problem)
+            raise with_code(CaptureFailed(problem), "omits_state") from ValueError(problem)
 
     @contextmanager
     def _noting_failure(self, *, lasting_only: bool = False) -> Iterator[None]:
@@ -369,7 +365,7 @@ class CheckedMachine:
             yield
         except CaptureFailed as error:
             if error.__cause__ is not None or not lasting_only:
-                self.snapshot_problem, self.omits_state = str(error), isinstance(error, _OmitsState)
+                self.snapshot_problem, self.omits_state = str(error), error.code == "omits_state"
             raise
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
