@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 
+import msgspec
+
 import oarlock
 from oarlock.batteries import Counter, Dict, Parts
 
@@ -126,7 +128,7 @@ class Club(Parts):
 
     @oarlock.query
     def everything(self) -> dict[str, object]:
-        return {name: part.copy() for name, part in vars(self).items()}
+        return {name: msgspec.to_builtins(part.copy()) for name, part in vars(self).items()}
 
 
 class NewField(Club):
