@@ -191,9 +191,7 @@ async def routes(team: Team, snapshot_index: int) -> dict[str, bytes]:
     versions, own, caller = (PROTOCOL_VERSION, PROTOCOL_VERSION), member_id("oarlock", "a"), 7
     cluster = cluster_id("oarlock", "a")
     probe = encode_handshake(
-        Hello(
-            *versions, cluster, caller, 0, history=History(cluster, origin=Origin.BOOTSTRAP), overtaking=True
-        )
+        Hello(*versions, cluster, caller, 0, history=History(cluster, origin=Origin.BOOTSTRAP))
     )
     reply = await send(team.peers["a"], context_with(OLD), probe)
     history = decode_handshake(reply[FRAME_HEADER_BYTES:]).history

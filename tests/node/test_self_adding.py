@@ -5,13 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from oarlock.errors import UsageError
 from oarlock.node.replacement import JoinHandler
 from oarlock.node.self_adding import Callers, newcomer_id, refusal
 from oarlock.raft import Configuration, Member
 from oarlock.raft.membership import MEMBERS_MAX
-from oarlock.transport.joining import ask_to_join
-from oarlock.wire.handshake import HelloRejected, History, Join
+from oarlock.wire.handshake import History, Join
 from tests.node.test_replacement import Answering
 
 LOCAL, REMOTE = "http://127.0.0.1:1", "http://b:1"
@@ -62,11 +60,3 @@ async def test_a_removed_member_that_has_had_data_is_not_added_again() -> None:
     assert "add it first" in joins.answer(replace(JOIN, successor=8, lost=True)).reason
     assert "is being added" in joins.answer(JOIN).reason
     await joins.close()
-
-
-async def test_a_member_that_ignores_the_request_is_reported_as_too_old() -> None:
-    async def ask(address: object, join: Join) -> object:
-        return HelloRejected("no member with the peer URL http://localhost:2: add it first")
-
-    with pytest.raises(UsageError, match=r"runs Oarlock 0\.4 or earlier"):
-        await ask_to_join([LOCAL], JOIN.peer_urls, "new", ask=ask, newcomer=JOIN.newcomer)

@@ -9,6 +9,8 @@ from tests.refusals import test_library, test_server
 LIMITS = Path(__file__).parents[2] / "docs" / "reference" / "limits.md"
 
 NO_REFUSALS = {
+    "a configuration, token or secret file": "the file is not used",
+    "a file with certificates, keys or revocation lists": "the file is not used",
     "buffered log output": "lines are dropped",
     "records and duration of a `--discovery-srv` lookup": "the member does not start",
     "entries that a leader keeps in memory for slow followers": "the follower gets a snapshot",

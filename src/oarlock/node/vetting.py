@@ -310,7 +310,8 @@ class Vetting(HandshakePolicy):
         )
 
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
-        if (theirs := hello.history) is None or not hello.overtaking:
+        is_probe = hello.to == NOBODY  # It only compares histories, and announces no features.
+        if (theirs := hello.history) is None or not (hello.overtaking or is_probe):
             return HelloRejected(TOO_OLD)  # What such a caller says is no evidence about this member.
         known = hello.sender in (*self._configuration().ids, *self._transport.peer_status())
         if isinstance(usual, HelloAccepted) and not rules.admits(hello, known=known):
