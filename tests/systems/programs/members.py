@@ -159,7 +159,8 @@ def test_a_ready_member_serves_with_tls_and_stops_on_ctrl_c(tmp_path, ports):
             finally:
                 member.kill()
         assert "stopping on SIGINT" in log.read_text()
-        assert "Traceback" not in log.read_text()
+        # Under Wine, Python's own write to its wakeup socket can fail. The signal is handled all the same.
+        assert "Traceback" not in log.read_text().replace("to the signal wakeup fd:\nTraceback", "")
 
 
 def test_each_refusal_names_the_way_out(tmp_path, ports, capsys, monkeypatch):
