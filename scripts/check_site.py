@@ -27,7 +27,7 @@ from urllib.parse import unquote, urljoin, urlsplit
 from axe_playwright_python.sync_playwright import Axe
 from build_site import SITE
 from playwright.sync_api import Browser, Page, Request, expect, sync_playwright
-from site_api import COMPATIBILITY_ONLY, public_modules
+from site_api import public_modules
 
 PREFIX = "/some/sub-path/"
 SCREENS = {"desktop": {"width": 1280, "height": 900}, "phone": {"width": 390, "height": 800}}
@@ -85,8 +85,6 @@ def public_names(name: str) -> Iterator[str]:
     module = import_module(name)
     defined = [key for key, value in vars(module).items() if getattr(value, "__module__", None) == name]
     for key in getattr(module, "__all__", [key for key in defined if not key.startswith("_")]):
-        if COMPATIBILITY_ONLY.fullmatch(f"{name}.{key}"):
-            continue
         yield f"{name}.{key}"
         value = getattr(module, key)
         if inspect.isclass(value) and value.__name__ == key:  # an alias only refers to its class
