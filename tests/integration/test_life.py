@@ -124,7 +124,8 @@ async def test_members_can_be_started_one_after_the_other(tmp_path: Path) -> Non
 
 async def test_requests_may_have_the_size_of_the_flag(tmp_path: Path) -> None:
     """A command that is sent through a follower fills a whole message between members."""
-    flags = ("--max-request-bytes", str(12 << 20), "--unsafe-no-fsync")
+    # On a busy machine, copying such a message can take longer than the default election timeout.
+    flags = ("--max-request-bytes", str(12 << 20), "--unsafe-no-fsync", "--election-timeout", "30000")
     async with ProcessCluster(tmp_path, flags=flags) as cluster:
         value = os.urandom(10 << 20)
         for endpoint in cluster.endpoints:
