@@ -8,6 +8,7 @@ import random
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
@@ -230,10 +231,12 @@ def interrupt_until_it_ends(function: Callable[[], object], should_stop: Callabl
     interrupter, ended = Interrupter(), threading.Event()
 
     def run() -> None:
+        sys.settrace(None)  # A thread that is traced already, as for coverage, is left alone.
         try:
             interrupter.run(function, should_stop)
         except Interrupted:
-            ended.set()
+            if sys.gettrace() is None:
+                ended.set()
 
     threading.Thread(target=run, daemon=True).start()
     deadline = time.monotonic() + PATIENCE
@@ -273,6 +276,25 @@ def test_the_exception_ends_a_loop_and_leaves_no_lock_held(how: str, tmp_path: P
             assert lock.acquire(timeout=PATIENCE)
             lock.release()
     handler.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("watch", [weakref.finalize, weakref.ref])
+def test_a_loop_ends_although_it_is_only_ever_seen_in_finalizers(
+    watch: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "unraisablehook", bool)  # The hook of pytest fails if it is interrupted.
+    lock = threading.Lock()
+
+    def loop() -> None:
+        with lock:
+            while True:
+                dropped: set[int] = set()
+                _kept = watch(dropped, lambda *_: time.sleep(0.002))
+                del dropped
+
+    interrupt_until_it_ends(loop, lock.locked)
+    assert not lock.locked()
 
 
 @pytest.mark.slow

@@ -84,7 +84,11 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     callers: Callers = Callers.ANYONE
     """Who can use the peer port. That decides whether others may add themselves through this member."""
     is_local: bool = False
-    """Whether its start is taken for a test, which skips some waits: see `oarlock.node.rules.Facts`."""
+    """Whether the member listens for peers only on loopback, and does not authenticate them, as in a test.
+
+    Unless it has `add_self`, such a member bootstraps without waiting for a cluster that it may have
+    belonged to before it lost its data.
+    """
 
 
 class NodeTransport(Transport, Protocol):

@@ -3,6 +3,10 @@
 It uses two mechanisms, and neither can be aimed. SQLite's interrupt hits whichever statements are running,
 and an asynchronous exception arrives wherever its thread happens to be. So both are only sent while the
 application's code runs, and the exception waits for a place at which it does no harm.
+
+CPython discards an exception in a finalizer. If that finalizer waits or writes, it may be the only place at
+which the thread ever gives up the GIL, so that no later exception would fare better. Each exception therefore
+has its own thread raise another one, should a loop around it go on.
 """
 
 from __future__ import annotations
@@ -11,6 +15,7 @@ import sys
 import time
 import traceback
 from collections.abc import Callable
+from opcode import opmap
 from types import FrameType
 from typing import Any, TypeVar
 
@@ -38,10 +43,16 @@ _CLEANUP_SECONDS = 1.0
 """For how long a finalizer, or the handling of the previous exception, is spared. Either may be endless."""
 _ATTEMPTS, _ATTEMPT_SECONDS = 5, 0.001
 """How often one interrupt looks for a harmless place, and for how long the function runs in between."""
+_LOOP_ENDS = {code for name, code in opmap.items() if "JUMP_BACKWARD" in name and "NO_INTERRUPT" not in name}
+"""The instructions that repeat a loop. An asynchronous exception can arrive at these, too."""
 
 
 class Interrupted(BaseException):
     """Ends a command. It is no `Exception`, so that the command does not take it for an error of its own."""
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        _trace_loops(sys._getframe())  # CPython creates the instance in the interrupted thread.
 
 
 class Interrupter:
@@ -75,8 +86,12 @@ class Interrupter:
         finally:
             # CPython raises an asynchronous exception when a function begins, when a call returns, and in a
             # loop. So this has to be the first call. A `with` statement could leave a lock held.
-            self._permit.acquire()
-            _receive_exception()
+            try:
+                self._permit.acquire()
+                _receive_exception()
+            finally:
+                if sys.gettrace() is _ignore_call:
+                    sys.settrace(None)
 
     def interrupt(self, *, raises: bool) -> None:
         """Fail the statements of the running function, if that should stop. Repeat this until it has ended.
@@ -112,6 +127,30 @@ class Interrupter:
             self._sleep(_ATTEMPT_SECONDS)
 
 
+def _trace_loops(innermost: FrameType) -> None:
+    """Let the frames of the running function raise `Interrupted` when they next repeat a loop."""
+    if sys.gettrace() not in (None, _ignore_call):
+        return  # The thread belongs to a debugger.
+    frames = [each for each, _ in traceback.walk_stack(innermost.f_back)]
+    codes = [each.f_code for each in frames]
+    if Interrupter.run.__code__ in codes:
+        for frame in frames[: codes.index(Interrupter.run.__code__)]:
+            frame.f_trace, frame.f_trace_opcodes = _end_loop, True
+        sys.settrace(_ignore_call)
+
+
+def _ignore_call(frame: FrameType, event: str, argument: object) -> None:
+    """Trace no new frame. Without a trace function of the thread, CPython would not call those of frames."""
+
+
+def _end_loop(frame: FrameType, event: str, argument: object) -> Any:
+    if event == "opcode" and frame.f_code.co_code[frame.f_lasti] in _LOOP_ENDS:
+        is_cleanup = _is_interruption(sys.exception()) or _is_in_finalizer(frame)
+        if not (is_cleanup or _may_leak_lock(frame)):
+            raise Interrupted
+    return _end_loop
+
+
 def _may_leak_lock(frame: FrameType) -> bool:
     package = str(frame.f_globals.get("__name__")).partition(".")[0]
     return package in _LOCKING_PACKAGES and frame.f_code.co_name not in _WAITING_FUNCTIONS
@@ -126,7 +165,11 @@ def _is_in_finalizer(frame: FrameType) -> bool:
 def _handles_interruption(thread: int) -> bool:
     """Whether a thread is in an `except` or `finally` block because of `Interrupted`."""
     handled: Any = sys._current_exceptions().get(thread)
-    error = handled[1] if isinstance(handled, tuple) else handled  # Python 3.11 returns a tuple.
+    return _is_interruption(handled[1] if isinstance(handled, tuple) else handled)  # a tuple in Python 3.11
+
+
+def _is_interruption(error: BaseException | None) -> bool:
+    """Whether an exception is `Interrupted`, or was raised while that was handled."""
     seen = set()
     while error is not None and not isinstance(error, Interrupted) and id(error) not in seen:
         seen.add(id(error))
