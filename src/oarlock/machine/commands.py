@@ -22,6 +22,7 @@ from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.evolution.other_versions import OtherVersions
 from oarlock.machine.levels import RELEASES
 from oarlock.machine.parts import OriginalParts, Parts, annotated_parts
+from oarlock.machine.timers import Timer, has_timers, timers_of
 from oarlock.machine.values.calls import (
     DEPTH_MAX,
     Call,
@@ -55,6 +56,7 @@ class CommandTable:
         machines: The state machine, its parts and the built-in ones, by the prefix of their commands.
         extensions: The built-in lock and TTL state, whose commands are also in the table.
         upgrades: The state migration methods, each with its target version.
+        timers: The commands that are declared with `at`.
         refused: Why this member accepts no new calls of a command, by each of the command's names.
         original_parts: Notices a part that a method has replaced; None if there are no parts.
 
@@ -68,6 +70,7 @@ class CommandTable:
         self.by_name: dict[str, BoundCommand] = {}
         self.queries: dict[str, MethodSignature] = {}
         self.upgrades: list[tuple[int, Callable[[], Any]]] = []
+        self.timers: list[Timer] = []
         self.machines: dict[str, StateMachine] = {}
         self.original_parts = OriginalParts(machine) if parts else None
         self.other_versions = OtherVersions()
@@ -83,7 +86,8 @@ class CommandTable:
             try:
                 self._add(part, f"{path}.")
             except UsageError as error:
-                if "." not in path and f"{path}." not in self._nested:
+                # A timer that is dropped without a word would never fire.
+                if ("." not in path and f"{path}." not in self._nested) or has_timers(type(part)):
                     raise
                 self._unusable[path] = str(error)  # a program need not call a part of a part
         self._add(machine, "")
@@ -106,6 +110,7 @@ class CommandTable:
             for each in (name, *target.spec.former_names):
                 if self.by_name.setdefault(prefix + each, target) is not target:
                     raise UsageError(f"{kind.__qualname__}: two commands have or had the name {each!r}")
+        self.timers += timers_of(machine, prefix)
         self.machines[prefix] = machine
         # Version switches that are already logged have not run the upgrades of a part of a part.
         for version, function in (

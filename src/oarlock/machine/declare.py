@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, TypeVar, overload
 
@@ -34,6 +35,8 @@ class CommandOptions(NamedTuple):
     was: tuple[str, ...] = ()
     is_exempt: bool = False
     """Whether the command is never refused for not being deterministic."""
+    at: str = ""
+    """For a timer, the name of the query that returns its deadline."""
 
 
 class StateMachine:
@@ -97,6 +100,7 @@ def command(function: Function) -> Function: ...
 @overload
 def command(
     *,
+    at: Callable[..., float | datetime | None] | None = None,
     since: int | Mapping[str, int] = 1,
     was: str | Sequence[str] = (),
     unsafe_skip_determinism_check: bool = False,
@@ -104,6 +108,7 @@ def command(
 def command(
     function: Function | None = None,
     *,
+    at: Callable[..., float | datetime | None] | None = None,
     since: int | Mapping[str, int] = 1,
     was: str | Sequence[str] = (),
     unsafe_skip_determinism_check: bool = False,
@@ -117,6 +122,10 @@ def command(
     default.
 
     Args:
+        at: Makes the command a timer. This query of the same class returns the next deadline: seconds on the
+            clock of `oarlock.now`, an aware `datetime`, or None. Once the deadline has passed, one member
+            submits the command, with the present time on that clock as its argument. A failover can repeat
+            the call, so the command has to check what is due.
         since: The version that added the command, or a mapping from parameter names to the versions that
             added them. A call raises `WrongVersion` if the cluster has not reached the required version.
         was: The former name of a renamed command, or several former names, oldest first. Log entries keep
@@ -130,7 +139,12 @@ def command(
         raise UsageError(f"was={was!r}: give the former name of the method")
     for each in since.values() if isinstance(since, Mapping) else [since]:
         check_version(each, "since")
-    options = CommandOptions(since, former, unsafe_skip_determinism_check)
+    if at is not None and kind_of(at) != "query":
+        raise UsageError(
+            f"at={getattr(at, '__qualname__', at)!r}: give the method that returns the next deadline, and "
+            "mark it with @oarlock.query"
+        )
+    options = CommandOptions(since, former, unsafe_skip_determinism_check, "" if at is None else at.__name__)
 
     def mark(function: Function) -> Function:
         setattr(_mark(function, "command"), _OPTIONS, options)

@@ -75,7 +75,8 @@ class MethodSignature:
     def __init__(self, function: Callable[..., Any], machine: object = None) -> None:
         self.name = function.__name__
         self.qualname = function.__qualname__
-        since, self.former_names, _ = options_of(function)
+        options = options_of(function)
+        since, self.former_names = options.since, options.was
         self._logged_name = (*self.former_names, self.name)[0]
         hints = hints_of(function, machine)  # This comes first, because it explains an undefined name.
         self.signature = inspect.signature(function)

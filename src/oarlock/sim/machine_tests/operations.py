@@ -14,6 +14,7 @@ from typing import Any
 from oarlock.errors import UsageError
 from oarlock.machine import StateMachine
 from oarlock.machine.declare import commands_of, kind_of, queries_of
+from oarlock.machine.timers import timer_queries
 from oarlock.machine.values.generics import hints_of
 from oarlock.sim.machine_tests.values import values_of
 
@@ -58,7 +59,10 @@ class Operations:
             raise UsageError("give operations, or commands and queries, not both")
         kinds = [kind] if old is None else [kind, type(old)]
         every = dict.fromkeys(method for each in kinds for method in commands_of(each).values())
-        named: Sequence[Asked] = list(every) if commands is None else commands
+        # The members fire the timers. A random argument would be a time that has not come.
+        timers = {name for each in kinds for name in timer_queries(each)}
+        others = [method for method in every if method.__name__ not in timers]
+        named: Sequence[Asked] = (others or list(every)) if commands is None else commands
         self._commands = [self._operation(each, "command") for each in named]
         named = queries_of(kind) if queries is None else queries
         self._queries = [self._operation(each, "query") for each in named]

@@ -41,6 +41,7 @@ from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Findin
 from oarlock.sim.machine_tests.operations import Method, Operations, apply
 from oarlock.sim.machine_tests.replay import restoring
 from oarlock.sim.machine_tests.replica_under_test import Check, ReplicaUnderTest, modules_of
+from oarlock.sim.machine_tests.timers import StormTimers
 from oarlock.sim.machine_tests.upgrades import Upgrade
 from oarlock.sim.workloads.workload import Client, MemberResponse, RequestFailed, failed
 
@@ -114,6 +115,7 @@ class MachineWorkload:
         self._started = 0
         self._replicas: dict[str, _Replica] = {}
         """For each member, the replica in its most recent process."""
+        self._timers = StormTimers(self._report)
         self._tag = 0
         self._commands: list[Request] = []
         self._queries: list[Request] = []
@@ -148,6 +150,8 @@ class MachineWorkload:
             table = PeerTable(member.runtime)
             member.spawn(Rollout(table, replica.adapter).run())
             member.spawn(table.run())
+        if member.runtime is not None:
+            self._timers.start(member, member.runtime, replica, has_tables=bool(self._schema))
         if member.runtime is not None and self.upgrade is not None:
             member.runtime.snapshot_at_close = replica.can_snapshot
         if self.upgrade is not None and not replica.is_old:
@@ -226,6 +230,7 @@ class MachineWorkload:
                 self._report(UsageError(f"drawing an operation failed: {type(error).__name__}: {error}"))
                 return
             await self._call(client, method, arguments, self._submit(data), again=self._sessions)
+        self._timers.may_fire = False
 
     async def _open(self, client: Client) -> int:
         while True:
@@ -280,6 +285,7 @@ class MachineWorkload:
             # The simulation times out if the version switch never happens.
             while member in client.cluster.participants() and self._replicas[member.name].awaits_switch:
                 await client.think()
+        await self._timers.finish()
         for member in client.cluster.participants():
             for query, draw in self._operations.queries:
                 arguments = self._operations.arguments(query, draw, client.random)

@@ -1,0 +1,58 @@
+"""`MemberTimers`: decides whether a library member fires the timers, and runs their calls."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from oarlock.library.member.tasks import Tasks
+from oarlock.library.member.timers import TimerTask
+from oarlock.library.serving.frontend import Frontend
+from oarlock.machine.timers import Timer
+from oarlock.machine.values.calls import prepare_query
+from oarlock.raft import NodeId
+
+_QUERY_SECONDS = 60.0
+"""How long the query of a timer may take on a database, which is as long as that of a watch."""
+
+
+class MemberTimers:
+    """Implements `TimerHost`.
+
+    Args:
+        servers: Returns the members that execute the build in force, in an order on which all members agree.
+            It returns none in a cluster without builds.
+        wall_clock: Returns the Unix time.
+    """
+
+    def __init__(
+        self, frontend: Frontend, servers: Callable[[], Sequence[NodeId]], wall_clock: Callable[[], float]
+    ) -> None:
+        self._frontend, self._reads, self._servers = frontend, frontend.reads, servers
+        self.runtime, self.machine, self.wall_clock = frontend.runtime, frontend.machine, wall_clock
+        self._timeout = frontend.runtime.limits.request_timeout
+
+    def start(self, tasks: Tasks) -> None:
+        for timer in self.machine.commands.timers:
+            tasks.spawn(TimerTask(timer, self).run)
+
+    def is_in_charge(self) -> bool:
+        runtime, reads, servers = self.runtime, self._reads, self._servers()
+        # A leader that stands by keeps its role if no member that executes may lead, as with a priority.
+        chosen = servers[0] if servers and runtime.leader_id not in servers else runtime.leader_id
+        if chosen != runtime.node_id or not runtime.leader_id or runtime.halted is not None:
+            return False
+        is_ready = self._frontend.is_prepared and not reads.is_interrupted
+        return is_ready and (reads.router is None or reads.router.is_local)
+
+    async def barrier(self) -> None:
+        await self._reads.barrier(self._timeout, is_query=False)
+
+    async def tick(self) -> None:
+        await self._reads.tick(self._timeout)
+
+    async def ask(self, timer: Timer) -> object:
+        run = prepare_query(timer.machine, timer.query, (), {})
+        return await self._reads.read_current(run, _QUERY_SECONDS, name=timer.query.__name__)
+
+    async def submit(self, command: bytes) -> None:
+        await self._frontend.submit(command, lambda result: None, self._timeout)

@@ -1,0 +1,279 @@
+"""`TimerTask`: submits the command of a timer once its deadline has passed.
+
+One member is *in charge* of all timers: the leader, or another member while the leader does not execute.
+Two members may both believe so for a moment, which only repeats a command.
+
+A member's reading of the cluster clock is an estimate, which runs on after the leader has lost its majority.
+So a deadline only counts as passed once a committed entry has a later timestamp, and the command gets that
+timestamp. No later entry can have an earlier one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Protocol
+
+from oarlock.errors import CommandFailed, RequestError, Stopped, WrongVersion
+from oarlock.host.escaping import one_line
+from oarlock.host.timeouts import wait_for
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.timers import Deadline, Timer
+from oarlock.runtime.runtime import Runtime
+
+_log = logging.getLogger("oarlock.library")
+
+QUERY_SHARE = 0.1
+"""The queries of all timers together take at most this share of a member's time."""
+PAUSE_SECONDS_MAX = 30.0
+"""The longest pause before a command or a query is repeated."""
+_BATCH_SECONDS = 0.02
+"""The changes within this interval share one evaluation, and the deadlines within it share one command."""
+_FAILURE_SECONDS = 0.1
+"""The pause after a first failure. It doubles with each further one."""
+_OUTAGE_SECONDS_MAX = 1.0
+"""The longest pause after a request that the cluster could not serve, which is not the timer's fault."""
+_STALL_SECONDS = 0.001
+"""By how much the pause grows while a deadline stays due. It does not double, because a command that handles
+a limited number of items may be working through many that have the same deadline."""
+_STALLS_TOLERATED = 50
+_LOOK_SECONDS = 0.25
+"""How soon a jump of the wall clock is noticed."""
+_OUTLIER_SECONDS, _DURATIONS_KEPT = 0.01, 8
+"""A query that takes longer than this and than its predecessors has probably met a pause of the process."""
+_QUIET_SECONDS = 60.0
+"""How long a timer does not repeat a message."""
+_TEXT_MAX = 500
+_UNIX_TIMES = 1e9, 1e10
+"""A deadline that is so many seconds ahead on the cluster clock has probably come from `time.time`."""
+
+
+class TimerHost(Protocol):
+    """What a timer needs from its member. The coroutines may raise `RequestError`."""
+
+    runtime: Runtime
+    machine: MachineAdapter
+    wall_clock: Callable[[], float]
+
+    def is_in_charge(self) -> bool:
+        """Whether this member has to fire the timers now."""
+
+    async def barrier(self) -> None:
+        """Wait until the state includes all commands that have been acknowledged."""
+
+    async def tick(self) -> None:
+        """Log the cluster time, and wait until this member has applied that entry."""
+
+    async def ask(self, timer: Timer) -> object:
+        """Run a timer's query on the local state."""
+
+    async def submit(self, command: bytes) -> None:
+        """Replicate a command, and wait until this member has applied it."""
+
+
+class TimerTask:
+    """Fires one timer on one member."""
+
+    def __init__(self, timer: Timer, host: TimerHost) -> None:
+        self._timer, self._host = timer, host
+        self._runtime, self._machine = host.runtime, host.machine
+        self._clock = asyncio.get_running_loop().time
+        self._deadline: Deadline | None = None
+        self._read_at: int | None = None
+        """The index of the latest change that `_deadline` reflects. None: the query has to run."""
+        self._durations = deque[float](maxlen=_DURATIONS_KEPT)
+        self._rested_at = -math.inf
+        """When the query's share of the time allows it to run again."""
+        self._fired: tuple[Deadline, float] | None = None
+        """The deadline and the argument of a command whose effect has yet to be judged."""
+        self._not_before = -math.inf
+        """When the command may be submitted again."""
+        self._command_failures = self._query_failures = self._stalls = 0
+        self._quiet_until: dict[str, float] = {}
+
+    async def run(self) -> None:
+        """Fire the timer whenever this member is in charge. Runs until it is cancelled or stops."""
+        with suppress(Stopped):
+            while True:
+                await self._runtime.until(self._is_active)
+                try:
+                    await self._take_turn()
+                except RequestError:  # This member could not learn the present state.
+                    await asyncio.sleep(_FAILURE_SECONDS)
+
+    def _is_active(self) -> bool:
+        """Whether this member is in charge, and the cluster's version allows the command."""
+        if not self._host.is_in_charge():
+            return False
+        version, timer, declared = self._machine.version, self._timer, self._machine.commands.declared
+        return version >= timer.command.since[1] and not declared.is_retired(timer.name, version)
+
+    async def _take_turn(self) -> None:
+        await self._host.barrier()
+        self._read_at = self._fired = None
+        self._reset_pause()
+        while self._is_active():
+            began = self._clock()
+            if await self._read() and self._seconds_left() < 0:
+                await self._fire()
+            else:
+                await self._wait()
+                if self._read_at != self._machine.changed_at:
+                    await asyncio.sleep(began + _BATCH_SECONDS - self._clock())
+            if self._read_at != self._machine.changed_at:
+                await asyncio.sleep(self._rested_at - self._clock())
+
+    # ---- The query
+
+    async def _read(self) -> bool:
+        """Bring `_deadline` up to date, and return whether there is one."""
+        changed_at = self._machine.changed_at
+        if self._read_at != changed_at and self._is_active():
+            before, self._read_at, self._deadline = self._deadline, changed_at, None
+            try:
+                self._deadline = self._timer.deadline_in(await self._ask())
+            except (Exception, SystemExit) as error:
+                self._read_at = None
+                self._query_failures += 1
+                pause = self._report(f"its query {self._timer.query.__name__}", error, self._query_failures)
+                await self._wait_for_change(changed_at, pause)
+            else:
+                self._query_failures = 0
+                self._judge(self._deadline, before)
+        return self._deadline is not None
+
+    async def _ask(self) -> object:
+        clock = self._runtime.pace.clock  # The loop's clock may stand still during a callback.
+        began = clock()
+        try:
+            return await self._host.ask(self._timer)
+        finally:
+            seconds = clock() - began
+            charged = min(seconds, max([_OUTLIER_SECONDS, *self._durations]))
+            self._durations.append(seconds)
+            share = QUERY_SHARE / len(self._machine.commands.timers)
+            self._rested_at = max(self._rested_at, self._clock() - seconds) + charged / share
+
+    def _judge(self, deadline: Deadline | None, before: Deadline | None) -> None:
+        """Decide from a new result of the query how soon the command may run."""
+        fired, self._fired = self._fired, None
+        if deadline is None or self._now(deadline) <= deadline.seconds:
+            self._reset_pause()
+        elif before is not None and deadline > before:  # Perhaps an operator has removed what was stuck.
+            self._not_before = min(self._not_before, self._clock() + _FAILURE_SECONDS)
+        if deadline is None:
+            return
+        if not deadline.is_time_of_day:
+            self._check_clock(deadline)
+        if fired is None or fired[0].is_time_of_day != deadline.is_time_of_day:
+            return
+        if deadline.seconds <= fired[0].seconds:
+            self._note_stall()
+        else:
+            is_backlog, self._stalls = deadline.seconds < fired[1], 0
+            self._not_before = self._clock() + (0.0 if is_backlog else _BATCH_SECONDS)
+
+    def _check_clock(self, deadline: Deadline) -> None:
+        if _UNIX_TIMES[0] < deadline.seconds - self._machine.time < _UNIX_TIMES[1] and self._may_log("clock"):
+            _log.warning(
+                "the timer %s will not fire for decades, because %s has returned %.0f, and a number is a "
+                "time on the clock of oarlock.now(). For a time of day, return a datetime with a time zone",
+                *(self._timer.name, self._timer.query.__name__, deadline.seconds),
+            )
+
+    # ---- Waiting
+
+    def _now(self, deadline: Deadline) -> float:
+        """Estimate the present time on a deadline's clock."""
+        return self._host.wall_clock() if deadline.is_time_of_day else self._runtime.cluster_time / 1000
+
+    def _seconds_left(self) -> float:
+        if (deadline := self._deadline) is None:
+            return math.inf
+        return max(deadline.seconds - self._now(deadline), self._not_before - self._clock())
+
+    async def _wait(self) -> None:
+        if self._read_at is not None:
+            # The cluster clock counts whole milliseconds, and has to be beyond the deadline.
+            seconds = None if self._deadline is None else min(self._seconds_left() + 0.001, _LOOK_SECONDS)
+            await self._wait_for_change(self._read_at, seconds)
+
+    async def _wait_for_change(self, changed_at: int, seconds: float | None) -> None:
+        def has_news() -> bool:
+            return self._machine.changed_at != changed_at or not self._is_active()
+
+        with suppress(TimeoutError):
+            await wait_for(self._runtime.until(has_news), None if seconds is None else max(seconds, 0.001))
+
+    # ---- The command
+
+    async def _fire(self) -> None:
+        try:
+            if (due := await self._confirm()) is not None:
+                deadline, now = due
+                await self._host.submit(
+                    self._timer.encode(datetime.fromtimestamp(now, UTC) if deadline.is_time_of_day else now)
+                )
+                self._fired, self._read_at, self._command_failures = due, None, 0
+        except Exception as error:  # A validator of the argument can raise anything.
+            self._command_failures += 1
+            self._not_before = self._clock() + self._report("its command", error, self._command_failures)
+
+    async def _confirm(self) -> tuple[Deadline, float] | None:
+        """Return the deadline and the present time, if the deadline has certainly passed."""
+        if self._deadline is not None and self._deadline.is_time_of_day:
+            await self._host.barrier()
+        elif self._deadline is not None:
+            logged = self._machine.time
+            if logged <= self._deadline.seconds or self._now(self._deadline) - logged > _BATCH_SECONDS:
+                await self._host.tick()
+        # A command may have moved the deadline meanwhile.
+        if not await self._read() or (deadline := self._deadline) is None or not self._is_active():
+            return None
+        now = self._host.wall_clock() if deadline.is_time_of_day else self._machine.time
+        if now > deadline.seconds:  # Not at the deadline itself, so that the command may compare with `<`.
+            return deadline, now
+        self._not_before = self._clock() + _BATCH_SECONDS
+        return None
+
+    # ---- Pauses and reports
+
+    def _reset_pause(self) -> None:
+        self._command_failures, self._stalls, self._not_before = 0, 0, -math.inf
+
+    def _note_stall(self) -> None:
+        self._stalls += 1
+        self._not_before = self._clock() + min(self._stalls * _STALL_SECONDS, PAUSE_SECONDS_MAX)
+        if self._stalls >= _STALLS_TOLERATED and self._may_log("stall"):
+            _log.warning(
+                "the timer %s has run %d times, and the same deadline is still due, so it is repeated ever "
+                "more slowly. Its command has to remove or move the deadline that %s returns",
+                *(self._timer.name, self._stalls, self._timer.query.__name__),
+            )
+
+    def _report(self, what: str, error: BaseException, failures: int) -> float:
+        """Log the latest of a number of consecutive failures, and return the pause that has to follow."""
+        is_outage = isinstance(error, RequestError) and not isinstance(error, CommandFailed | WrongVersion)
+        is_passing = is_outage and (failures < 3 or not self._is_active())  # as in any failover
+        if not is_passing and self._may_log(what):
+            text = one_line(f"{type(error).__name__}: {error}"[:_TEXT_MAX])
+            # A handler would print the original message with its line breaks.
+            shown = CommandFailed(text).with_traceback(error.__traceback__)
+            _log.error(
+                "the timer %s is delayed, and is tried again ever more slowly, because %s has failed with %s",
+                *(self._timer.name, what, text),
+                exc_info=None if isinstance(error, RequestError) else shown,
+            )
+        longest = _OUTAGE_SECONDS_MAX if is_outage else PAUSE_SECONDS_MAX
+        return min(_FAILURE_SECONDS * 2.0 ** min(failures - 1, 20), longest)
+
+    def _may_log(self, subject: str) -> bool:
+        if (now := self._clock()) < self._quiet_until.get(subject, now):
+            return False
+        self._quiet_until[subject] = now + _QUIET_SECONDS
+        return True
