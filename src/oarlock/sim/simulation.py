@@ -96,6 +96,12 @@ def _statements() -> Workload:
     return StatementsWorkload()
 
 
+def _timers() -> Workload:
+    from oarlock.sim.workloads.timers import TimersWorkload
+
+    return TimersWorkload()
+
+
 WORKLOADS: dict[str, Callable[[], Workload]] = {
     "kv": _kv,
     "etcd": _etcd,
@@ -105,6 +111,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "builds": _builds,
     "statements": _statements,
     "safeguards": _safeguards,
+    "timers": _timers,
     "named": lambda: _recipes(named=True),
 }
 """The `kv` and `etcd` workloads need LMDB, so they are imported lazily: `storm` must work without LMDB."""

@@ -393,5 +393,9 @@ class Deployment:
             return "the cluster has not logged its build yet"
         return self._readiness.problem()
 
+    def servers(self) -> list[NodeId]:
+        """Return the members to which calls go, sorted by ID. There are none in a cluster without builds."""
+        return self._roster.servers
+
     def status(self) -> BuildStatus | None:
         return self._readiness.status(self._frontend.features.too_old()) if self._is_active.is_set() else None

@@ -19,6 +19,7 @@ from oarlock.library.deployment.deployment import Deployment
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.member.tasks import Tasks
+from oarlock.library.member.timer_host import MemberTimers
 from oarlock.library.security import ServeSettings
 from oarlock.library.serving.frontend import Frontend
 from oarlock.library.serving.listener import RemoteService
@@ -49,6 +50,7 @@ class Components:
     Attributes:
         tasks, rollout, frontend, safeguards, builds: Exist once `start` has been called.
         service: Exists once `start` has returned, if the member accepts remote clients.
+        wall_clock: Returns the Unix time, for timers. The simulator replaces it before `start`.
     """
 
     tasks: Tasks
@@ -81,6 +83,7 @@ class Components:
         )
         self.backup_status: Callable[[], BackupStatus | None] = lambda: None
         self.service: RemoteService | None = None
+        self.wall_clock: Callable[[], float] = time.time
 
     def _is_suspect(self) -> bool:
         return self._runtime is not None and self._runtime.raft.unverified
@@ -158,6 +161,7 @@ class Components:
         tasks.spawn(frontend.prepare)
         tasks.spawn(frontend.waits.run)
         tasks.spawn(frontend.disk_limit.run)
+        MemberTimers(frontend, builds.servers, self.wall_clock).start(tasks)
         if self._serving is not None:
             self.service = RemoteService(frontend, self._serving, admin, self._data_dir)
             tasks.spawn(self.service.run)

@@ -21,11 +21,13 @@ from oarlock.machine.declare import kind_of
 from oarlock.machine.values.calls import encode_call, encode_query
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.engine.member import SimMember
 from oarlock.sim.machine_tests.canonical_form import canonical, outcome, show
 from oarlock.sim.machine_tests.databases import database_of, divergence, vary_row_order
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.operations import Method, Operations
 from oarlock.sim.machine_tests.replica_under_test import Check, failure_of_check
+from oarlock.sim.machine_tests.timers import wall_clock_at
 from oarlock.sim.workloads.builds.members import BuildMember, BuildMembers
 from oarlock.sim.workloads.library_member import running_host
 from oarlock.sim.workloads.workload import Client
@@ -67,6 +69,10 @@ class BuildUpgradeWorkload(BuildMembers):
         if database := database_of(self.processes[running_host()].adapter):
             vary_row_order(database, self._started)
         return machine
+
+    def member_started(self, member: SimMember) -> None:
+        self.processes[member.name].components.wall_clock = lambda: wall_clock_at(member.world.now)
+        super().member_started(member)
 
     def refused(self, process: BuildMember, why: str) -> None:
         # After the switch, a member that is still to be deployed may be sent a new snapshot, and stands by.
