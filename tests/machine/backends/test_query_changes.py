@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
 from decimal import Decimal
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
 import pytest
 
+import oarlock
 from oarlock import StateMachine, UsageError, command
 from oarlock.batteries import Dict
 from oarlock.library.consistency.replay_check import state_sums
+from oarlock.library.methods import Methods
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.snapshots.state_sums import SumKey
+from oarlock.machine.values.calls import encode_query, prepare_query, run_query
 
 
 class Bank(StateMachine, caches=["memo"]):
@@ -213,3 +219,122 @@ def test_the_internals_of_a_battery_are_left_alone() -> None:
     adapter = member(table := Dict[str, int]())
     ask(adapter, lambda: setattr(table, "_replaced_values", []))
     assert not adapter.backend.surprises
+
+
+@dataclass
+class Tally:
+    total: int = 0
+
+    def record(self, amount: int) -> None:
+        self.total += amount
+
+
+class Shop(StateMachine):
+    """Each query returns how many oars were sold."""
+
+    def __init__(self) -> None:
+        self.pending, self.queue, self.unseen = ["oar"], deque(["oar"]), 1
+        self.prices = defaultdict(lambda: 1, sail=2)
+        self.totals, self.tally, self.total = Counter(oar=0, sail=1), Tally(), 0
+        self.index: dict[str, int] | None = None
+        self.counted = 0
+
+    @command
+    def sell(self, item: str) -> int:
+        self.pending.append(item)
+        self.queue.append(item)
+        self.unseen += 1
+        self.index = None
+        return self.prices[item] + self.total
+
+    @oarlock.query
+    def by_item(self) -> int:
+        for item in self.pending:
+            self.totals[item] += 1
+        self.pending = []
+        return self.totals["oar"]
+
+    @oarlock.query
+    def with_a_new_key(self) -> int:
+        for item in (*self.pending, "mast"):
+            self.totals[item] = self.totals.get(item, 0) + 1
+        self.pending = []
+        return self.totals["oar"]
+
+    @oarlock.query
+    def with_an_operator(self) -> int:
+        self.totals += Counter(self.pending)
+        self.pending = []
+        return self.totals["oar"]
+
+    @oarlock.query
+    def through_a_variable(self) -> int:
+        totals, items, self.pending = self.totals, self.pending, []
+        totals.update(items)
+        return totals["oar"]
+
+    @oarlock.query
+    def through_a_helper(self) -> int:
+        self.tally.record(self.unseen)
+        self.unseen = 0
+        return self.tally.total
+
+    @oarlock.query
+    def from_a_deque(self) -> int:
+        while self.queue:
+            self.total += self.queue.popleft() == "oar"
+        return self.total
+
+    @oarlock.query
+    def into_a_scalar(self) -> int:
+        self.total += len(self.pending)
+        self.pending = []
+        return self.total
+
+    @oarlock.query
+    def from_a_lazy_index(self) -> int:
+        if self.index is None:
+            self.index = {}
+            items = sorted(self.pending)
+            items.append("mast")
+            for item in items:
+                self.index[item] = self.index.get(item, 0) + 1
+        return self.index["oar"]
+
+    @oarlock.query
+    def with_a_local_cursor(self) -> int:
+        for item in self.pending[self.counted :]:
+            self.totals[item] += self.prices[item]
+        self.counted = len(self.pending)
+        return self.totals["oar"]
+
+
+@pytest.mark.parametrize(
+    "method",
+    [
+        Shop.by_item,
+        Shop.with_a_new_key,
+        Shop.with_an_operator,
+        Shop.through_a_variable,
+        Shop.through_a_helper,
+        Shop.from_a_deque,
+    ],
+)
+def test_a_query_that_drains_a_queue_into_totals_fails_and_counts_nothing_twice(method: Any) -> None:
+    adapter, plain = member(shop := Shop()), Shop()
+    run = prepare_query(shop, method, (), {})
+    with pytest.raises(UsageError, match=r"cannot be undone, because .*: move the change to a command"):
+        ask(adapter, run)
+    with suppress(UsageError):
+        assert ask(adapter, run) == 1
+    assert [method(plain), method(plain)] == [1, 1]
+    assert (shop.totals, shop.tally, shop.total) == (plain.totals, plain.tally, plain.total)
+
+
+@pytest.mark.parametrize("method", [Shop.into_a_scalar, Shop.from_a_lazy_index, Shop.with_a_local_cursor])
+def test_a_query_is_judged_by_its_own_code_however_it_is_called(method: Any) -> None:
+    adapter = member(shop := Shop())
+    assert ask(adapter, prepare_query(shop, method, (), {})) == 1
+    assert ask(adapter, partial(run_query, shop, method, (), {})) == 1
+    assert ask(adapter, Methods(adapter).prepare_query(encode_query(shop, method, (), {})).run) == b"\x01"
+    assert (shop.pending, shop.prices, shop.index, shop.total) == (["oar"], {"sail": 2}, None, 0)

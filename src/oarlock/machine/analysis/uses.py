@@ -3,8 +3,8 @@
 Attributes go by name, whatever object they belong to. Only a few patterns count as harmless, so an
 instruction that a later Python adds makes an answer more cautious.
 
-Bytecode changes with each Python, so only this module and `oarlock.machine.instructions` know opcodes. The
-exception is `code_identity`, whose checksums are stored.
+Bytecode changes with each Python, so only this module, `writes` and `oarlock.machine.instructions` know
+opcodes. The exception is `code_identity`, whose checksums are stored.
 """
 
 from __future__ import annotations

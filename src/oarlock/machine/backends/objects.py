@@ -100,7 +100,7 @@ class ObjectBackend(Backend):
             self._initial_sums = columns_of(machine, {}, LIVE_VALUES_MAX)
         parts = {} if self._methods is None else self._methods.whole_parts()
         self._query_changes = QueryChanges(
-            machine, parts, commands, self.surprises, can_repair=self.can_snapshot
+            machine, parts, commands, self.classes(), self.surprises, can_repair=self.can_snapshot
         )
         self._queried = False
         self._has_pure_queries = vars(type(machine)).get("__oarlock_pure_queries__", False)

@@ -5,18 +5,26 @@ them costs time in every query. So only the attributes themselves and the sizes 
 compared, and nothing inside them.
 
 A query's changes belong together, like a table and the flag that says that it is built. So either all of
-them are undone, including those to caches and local attributes, or none is.
+them are undone, including those to caches and local attributes, or none is. A query that has emptied a queue
+may also have added to totals, whose size is the same. So before an undo, the query's code has to show that
+the comparison has missed nothing.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from inspect import getattr_static
 from operator import is_
+from types import FunctionType
 from typing import Any, NamedTuple, TypeVar
 
 from oarlock.errors import UsageError
-from oarlock.machine.declare import StateMachine
+from oarlock.machine.analysis.contents import Program, is_immutable
+from oarlock.machine.analysis.reach import Reach
+from oarlock.machine.analysis.writes import UNKNOWN, written_attributes
+from oarlock.machine.declare import StateMachine, kind_of, queries_of
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.former_names import former_names
 from oarlock.machine.encoding.graph import caches_of
@@ -28,7 +36,7 @@ from oarlock.machine.snapshots.state_sums import StateSums, SumKey, parse_key
 
 T = TypeVar("T")
 
-_CONTAINERS = (dict, list, set)
+_CONTAINERS = (dict, list, set, deque)
 _ABSENT = object()
 _Outline = tuple[dict[str, Any], dict[str, int]]
 """What is cheap to see of a state machine: its attributes, and the sizes of those that are containers."""
@@ -51,6 +59,7 @@ class QueryChanges:
     Args:
         parts: The parts with a `snapshot` of their own that is encoded all at once, by their paths.
         commands: See `analyze_commands`.
+        classes: The classes that the state may contain.
         surprises: Receives the warnings.
         can_repair: Whether a member that differs could take a peer's snapshot.
     """
@@ -60,6 +69,7 @@ class QueryChanges:
         machine: StateMachine,
         parts: Mapping[str, StateMachine],
         commands: Changes | None,
+        classes: Sequence[type],
         surprises: dict[str, str],
         *,
         can_repair: bool,
@@ -69,7 +79,9 @@ class QueryChanges:
         self._owners, self._surprises, self._can_repair = owners, surprises, can_repair
         self._caches = {path: caches_of(type(owner)) for path, owner in owners.items()}
         self._internals = {path: _internals_of(owner) for path, owner in owners.items()}
-        self._commands = commands
+        self._commands, self._classes = commands, classes
+        self._written: dict[tuple[Any, ...], set[str]] = {}
+        """The result of `written_attributes` for the queries that have needed an undo."""
         self._local: set[str] = set()
         """The local attributes, by the paths under which they are stored, such as "till.memo"."""
         self._touched: set[tuple[str, str]] = set()
@@ -87,29 +99,61 @@ class QueryChanges:
                     names = _changed_names(owner, before) - self._internals[path]
                     changes += [_Change(path, name, before) for name in sorted(names)]
             if changes:
-                self._settle(changes)
+                self._settle(changes, query)
 
-    def _settle(self, changes: list[_Change]) -> None:
+    def _settle(self, changes: list[_Change], query: Callable[[], Any]) -> None:
         """Undo a query's changes if commands may depend on one of them, or else keep them."""
         stored = [(path, name) for path, name, _ in changes if name not in self._caches[path]]
         shared = [(path, name) for path, name in stored if self._commands_could_use(name)]
         self._touched.update(shared)
         if not self._can_repair:
             self._local.update(self._stored(path, name) for path, name in shared)
-        lasting = [each for each in changes if not _can_undo(each)]
-        if shared and not lasting:
-            for change in changes:
-                if (change.path, change.name) in shared:
-                    self._warn_of_assignment(change)
-                _undo(self._owners[change.path], change)
-            return
+        written = self._written_by(query) if shared else set()
+        obstacle = self._obstacle(changes, written)
+        undone = [each for each in changes if shared and (not obstacle or _is_lookup(each, changes, written))]
+        for change in undone:
+            if (change.path, change.name) in shared:
+                self._warn_of_assignment(change)
+            _undo(self._owners[change.path], change)
+        gone = {(path, name) for path, name, _ in undone}
+        stored, shared = ([each for each in names if each not in gone] for names in (stored, shared))
         # A command that computes names could use any attribute, which is no reason to fail a query.
         named = [(path, name) for path, name in shared if self._commands_name(name)]
         for path, name in stored:
             if (path, name) not in named:
                 self._make_local(path, name)
         if named:
-            self._fail(*named[0], lasting[0])
+            self._fail(*named[0], obstacle)
+
+    def _written_by(self, query: Callable[[], Any]) -> set[str]:
+        owners = [*map(type, self._owners.values())]
+        methods = _methods_in(query) or tuple(each for cls in owners for each in queries_of(cls))
+        if methods not in self._written:
+            helpers = [type(each) for owner in self._owners.values() for each in vars(owner).values()]
+            functions = Reach(Program(owners), [*methods, *owners, *helpers, *self._classes]).functions
+            # `Reach` goes by names, but a query cannot call a command.
+            functions = [each for each in functions if kind_of(each) != "command"]
+            names = {base.__qualname__ for cls in owners for base in cls.__mro__}
+            self._written[methods] = written_attributes(functions, names)
+        return self._written[methods]
+
+    def _obstacle(self, changes: list[_Change], written: set[str]) -> str:
+        """Return why an undo might leave a part of a query's changes behind, or ""."""
+        for change in changes:
+            if not _can_undo(change):
+                return f"the size of {_label(change.path, change.name)} cannot be restored"
+        # Undoing the only change leaves no attribute out of step with another.
+        restored = {each.name for each in changes if len(changes) == 1 or self._is_replaced(each)}
+        for name in sorted(written - restored, reverse=True):
+            values = (getattr_static(owner, name, None) for owner in self._owners.values())
+            if name == UNKNOWN or not all(map(_has_no_contents, values)):
+                return f"its code also changes {name or 'an object'} in place"
+        return ""
+
+    def _is_replaced(self, change: _Change) -> bool:
+        """Whether an undo discards all that the attribute holds now."""
+        path, name, (values, sizes) = change
+        return sizes.get(name) == 0 or vars(self._owners[path]).get(name) is not values.get(name, _ABSENT)
 
     def _warn_of_assignment(self, change: _Change) -> None:
         """Unlike a key that a `defaultdict` adds, an assignment is deliberate, and may be relied on."""
@@ -129,11 +173,11 @@ class QueryChanges:
         commands = self._commands
         return commands is not None and (name in commands.uses.assigned or commands.uses.mentions([name]))
 
-    def _fail(self, path: str, name: str, lasting: _Change) -> None:
+    def _fail(self, path: str, name: str, obstacle: str) -> None:
         problem = (
             f"query has changed {_label(path, name)}, which commands use, and that cannot be undone, because "
-            f"the size of {_label(lasting.path, lasting.name)} cannot be restored: move the change to a "
-            f"command. If {name} is not state, {declare_cache(type(self._owners[path]), name)}"
+            f"{obstacle}: move the change to a command. If {name} is not state, "
+            f"{declare_cache(type(self._owners[path]), name)}"
         )
         self._surprises[f"{path}.{name}"] = f"a {problem}"
         raise UsageError(f"the {problem}")
@@ -212,6 +256,30 @@ def _changed_names(machine: StateMachine, before: _Outline) -> set[str]:
 def _differ(one: Any, other: Any) -> bool:
     is_equal_scalar = type(one) is type(other) and type(one) in ATOMS and one == other
     return one is not other and not is_equal_scalar
+
+
+def _methods_in(query: Callable[[], Any]) -> tuple[Any, ...]:
+    """Return the method with `@query` that a prepared call runs, if the call plainly holds it."""
+    held: list[Any] = []
+    if type(query) is partial:
+        held = [item for each in query.args for item in (each if isinstance(each, tuple) else [each])]
+    elif type(query) is FunctionType:
+        held = [cell.cell_contents for cell in query.__closure__ or ()]
+    return tuple(each for each in held if kind_of(each) == "query")
+
+
+def _has_no_contents(value: Any) -> bool:
+    """Whether nothing can have changed inside an attribute. A property or a method may lead anywhere."""
+    if issubclass(type(value), _CONTAINERS):
+        return not value
+    return not hasattr(type(value), "__get__") and is_immutable(value)
+
+
+def _is_lookup(change: _Change, changes: list[_Change], written: set[str]) -> bool:
+    """Whether a `defaultdict` has only grown because it was read. Nothing relies on such keys."""
+    _, name, (values, sizes) = change
+    has_grown = issubclass(type(values.get(name)), defaultdict) and len(values[name]) > sizes[name]
+    return has_grown and name not in written and (UNKNOWN not in written or len(changes) == 1)
 
 
 def _can_undo(change: _Change) -> bool:
