@@ -13,12 +13,13 @@ from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
 import pytest
+from typing_extensions import TypedDict
 
 from oarlock import StateMachine, UsageError, command, query
 from oarlock.library.results import SLICE, TooLarge, draft_of
@@ -66,6 +67,23 @@ class Single(msgspec.Struct, array_like=True):
 
 class Tagged(msgspec.Struct, tag=True):
     limit: int = 10
+
+
+class Options(TypedDict, total=False):
+    limit: int
+    more: "list[Options]"
+
+
+class Search(pydantic.BaseModel):
+    limit: int = 5
+    options: Options | None = None
+    by_name: dict[str, Options] = {}
+    either: Options | dict[str, str] = {}
+    parsed: list[Annotated[Options, pydantic.BeforeValidator(lambda given: {"limit": 5})]] = []
+
+
+class LenientSearch(Search, extra="ignore"):
+    pass
 
 
 class Model(pydantic.BaseModel):
@@ -168,6 +186,9 @@ EXACT = [
         (Model, {"cap": 5}, "Model has no such field"),
         (Model, {"Limit": 5}, "Model has no such field"),
         (Model, {"inner": {"a": {"cap": 5}}}, r"inner\['a'\].cap, .* Limits has no such field"),
+        (Search, {"either": {"cap": "5"}}, "in either.cap, the value would be lost"),
+        (Search, {"options": {"cap": 5}}, "in options.cap, the value would be lost: Options has no such"),
+        (Search, {"by_name": {"a": {"more": [{"cap": 5}]}}}, r"by_name\['a'\].more\[0\].cap"),
         (Public, User("ann", "x"), "User would become Public: pass Public"),
         (Single, Pair("ann", "x"), "Pair would become Single"),
         (dict[str, int], Limits(), "Limits would become dict"),
@@ -191,6 +212,8 @@ def test_an_argument_that_would_lose_something_is_refused(annotation, value, mes
         (Ignoring, {"limit": 5, "other": 1}),
         (IgnoringLimits, {"limit": 5, "other": 1}),
         (Parsing, {"max": 5}),
+        (Search, {"options": {"limit": 1}, "parsed": [{"max": 5}]}),
+        (LenientSearch, {"options": {"other": 1}}),
     ],
 )
 def test_a_record_is_still_built_if_nothing_is_lost_by_mistake(annotation, value):

@@ -341,7 +341,7 @@ def _lost_in_argument(tree: Tree, given: Any, received: Any, replaced: Change) -
         if len(given) > len(tree.fields) + bool(tree.record.own_tag):
             yield replaced._replace(what=f"{replaced.what}, which has fewer fields")
     elif isinstance(given, dict) or style_of(type(given)) is None:
-        for path, label in unknown_keys(given, received, replaced.path):
+        for path, label in unknown_keys(tree, given, received, replaced.path):
             yield Change(path, "the value would be lost", f"{label} has no such field")
     elif tree.cls not in type(given).__mro__:
         # A module that is imported under two names, or reloaded, defines the same class twice.
