@@ -9,14 +9,14 @@ from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from math import inf, nan
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import pydantic
 import pytest
 
 import oarlock
 from oarlock.batteries import Dict, Parts
-from oarlock.machine import Command
+from oarlock.machine import CaptureFailed, Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.snapshots.census import Slicing, finish
 from oarlock.machine.values.calls import encode_call
@@ -153,6 +153,42 @@ def test_a_restored_member_has_the_same_floats_and_checksums(cls, kind):
     copy = loaded(cls, snapshot_of(original))
     assert copy.machine.show() == original.machine.show()
     assert sums_of(copy) == (sums_of(original)[0], [])
+
+
+class Odd(pydantic.BaseModel):
+    steps: tuple[str | float, ...] = ()
+    marks: set[str | float] = set()
+    cents: Annotated[float, pydantic.BeforeValidator(lambda value: value * 1.0)] = 0.0
+
+
+class Odds(oarlock.StateMachine):
+    quota: Quota
+    odds: list[Odd]
+
+    def __init__(self) -> None:
+        self.quota, self.odds = Quota(), []
+
+    @oarlock.command
+    def add(self, field: str) -> None:
+        self.quota.label = inf
+        self.odds.append(Odd(**{field: -inf if field == "cents" else [-inf]}))
+
+
+class StoredOdds(Parts):
+    def __init__(self) -> None:
+        self.odds = Dict[str, Odd]()
+
+    @oarlock.command
+    def add(self, field: str) -> None:
+        self.odds["a"] = Odd()
+        setattr(self.odds["a"], field, {"steps": (-inf,), "marks": {-inf}, "cents": -inf}[field])
+
+
+@pytest.mark.parametrize("cls", [Odds, StoredOdds])
+@pytest.mark.parametrize("field", Odd.model_fields)
+def test_the_error_names_a_value_that_no_snapshot_can_keep(cls, field):
+    with pytest.raises(CaptureFailed, match=f"^Odd.{field} has the value -inf, and a snapshot cannot keep"):
+        snapshot_of(member_with(cls, field))
 
 
 @pytest.mark.slow

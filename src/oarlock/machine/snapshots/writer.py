@@ -53,6 +53,7 @@ from oarlock.machine.snapshots.format import (
 )
 from oarlock.machine.snapshots.large_states import in_slices
 from oarlock.machine.snapshots.methods import VALUES_MAX
+from oarlock.machine.snapshots.non_finite_fields import naming_non_finite
 from oarlock.machine.snapshots.reader import StateReader
 from oarlock.machine.snapshots.settings import Changes
 from oarlock.machine.snapshots.sliced_state import SlicedState
@@ -229,7 +230,8 @@ class StateWriter:
             if part := (yield from self._in_slices(state, omitted, inspection, slicing)):
                 return part
             self.methods.checked.clear()
-        return self._encode_whole(state, omitted, inspection)
+        with naming_non_finite([state]):
+            return self._encode_whole(state, omitted, inspection)
 
     def _in_slices(
         self, state: Any, omitted: list[str], inspection: Inspection, slicing: Slicing
@@ -432,8 +434,9 @@ class StateWriter:
         first = 0
         for batch in self._batches(state, inspection):
             if found := self._check_items(first, batch, inspection):
-                self._refuse(verification.distortion(batch.items, batch.decoded, found), found)
-                self._omit(found, inspection)
+                with naming_non_finite(batch.items):
+                    self._refuse(verification.distortion(batch.items, batch.decoded, found), found)
+                    self._omit(found, inspection)
             first += len(batch.items)
             yield batch.encoded
 
@@ -582,7 +585,8 @@ class StateWriter:
                     (self.methods.codec.load if tags else self.methods.codec.decode)(whole)
                 )[-1]
             except Exception as error:
-                raise self._unreadable(f"{type(error).__name__}: {error}") from error
+                with naming_non_finite(items):
+                    raise self._unreadable(f"{type(error).__name__}: {error}") from error
             yield _Batch(items, whole[len(header) :], decoded, proof, header)
             count = min(4 * count, _SLICE_ITEMS_MAX, count * _SLICE_BYTES // len(whole) + 1)
 
