@@ -2,54 +2,47 @@
 
 Both take an item from the stock and store an order, or read an order. PostgreSQL gets one prepared statement
 for each, through asyncpg, and a standby answers its stale reads. Oarlock keeps the shop in objects or in
-SQLite, and its callers are at a follower. It runs plain, and with both `build=` and `shared=True`. In the
-rows with the ORM, PostgreSQL and SQLite run the same function on the same models of SQLAlchemy.
+SQLite, and its callers are at a follower. In the rows with the ORM, PostgreSQL and SQLite run the same
+function on the same models of SQLAlchemy. The floor does the I/O of a lone call, and nothing else.
 
-    .venv/bin/python benchmarks/against_postgres.py --seconds 3
+    .venv/bin/python benchmarks/against_postgres.py
     .venv/bin/python benchmarks/against_postgres.py --snapshots --settings plain --role leader
-    .venv/bin/python benchmarks/against_postgres.py --rounds 1 --seconds 1
+    .venv/bin/python benchmarks/against_postgres.py --no-peers --no-orm --checkout ../before
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import json
-import sys
-from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
-from statistics import median
 from typing import Any
 from uuid import UUID
 
 import asyncpg
-from harness import orm_shop, shop
+from harness import interleaving, members, orm_shop, shop
+from harness.interleaving import Load, RunLoad, System
 from harness.postgres import find_postgres, start_servers, wait_until
-from harness.report import machine, print_table, ratio_of_rounds, rounded, run_benchmark, warn_if_unoptimized
-from harness.shop_runs import (
-    LONG_LOADS,
-    SETTINGS,
-    SHORT_LOADS,
-    WARM_UP_SECONDS,
-    Result,
-    RunLoad,
-    adopt_shared_members,
-    measure,
-    start_oarlock,
-)
-from harness.systems import in_turn
+from harness.report import run_benchmark, warn_if_unoptimized
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
-POSTGRES = "PostgreSQL"
-OTHER = ", other release"
-ORM_ROWS = {
-    "orders, 1 caller": "orders with the ORM, 1 caller",
-    "orders, 32 callers": "orders with the ORM, 32 callers",
+POSTGRES, FLOOR = "PostgreSQL", "floor"
+CONNECTIONS = 32
+LOADS = {
+    "reads, 1 caller": Load(1, shop.READ),
+    "reads, 32 callers": Load(CONNECTIONS, shop.READ),
+    "stale reads, 1 caller": Load(1, shop.STALE_READ),
+    "stale reads, 32 callers": Load(CONNECTIONS, shop.STALE_READ),
+    "orders, 1 caller": Load(1, shop.ORDER),
+    "orders, 32 callers": Load(CONNECTIONS, shop.ORDER),
+    "orders of one item, 32 callers": Load(CONNECTIONS, shop.ORDER_OF_ONE_ITEM),
 }
-CONNECTIONS = max(load.callers for load in shop.LOADS.values())
+ORM_LOADS = {
+    "orders with the ORM, 1 caller": Load(1, shop.ORDER),
+    "orders with the ORM, 32 callers": Load(CONNECTIONS, shop.ORDER),
+}
 SCHEMA = f"""
     create table stock (item integer primary key, count integer check (count >= 0));
     create table orders (id uuid primary key, body text);
@@ -60,8 +53,6 @@ PLACE = """
     update stock set count = count - 1 where item = $1 returning count
 """
 FIND = "select body from orders where id = $1"
-
-Start = Callable[..., Awaitable[RunLoad]]
 
 
 async def start_postgres(programs: Path, stack: AsyncExitStack, directory: Path, ports: list[int]) -> RunLoad:
@@ -85,13 +76,10 @@ async def start_postgres(programs: Path, stack: AsyncExitStack, directory: Path,
     async def find(pool: asyncpg.Pool, key: UUID) -> shop.Order:
         return shop.Order.model_validate_json(await pool.fetchval(FIND, key))
 
-    async def run_load(name: str, seconds: float) -> tuple[int, float]:
-        if shop.LOADS[name].is_stale:
-            return await shop.run_load(place_for_standby, partial(find, standby), name, seconds)
-        return await shop.run_load(place, partial(find, primary), name, seconds)
+    async def run_load(load: Load, seconds: float) -> tuple[int, float]:
+        store, pool = (place_for_standby, standby) if load.call == shop.STALE_READ else (place, primary)
+        return await shop.run_load(store, partial(find, pool), load.callers, seconds, load.call)
 
-    # The usual warm-up only reaches the primary's connections.
-    await run_load("stale reads, 32 callers", WARM_UP_SECONDS)
     return run_load
 
 
@@ -107,26 +95,27 @@ async def start_postgres_with_orm(
             return await session.run_sync(function, *arguments)
 
     await call(orm_shop.fill)
-    return partial(shop.run_load, partial(call, orm_shop.place), partial(call, orm_shop.find))
+    place, find = partial(call, orm_shop.place), partial(call, orm_shop.find)
+    return lambda load, seconds: shop.run_load(place, find, load.callers, seconds, load.call)
 
 
-async def measure_rows(
-    start: Start, with_orm: Start | None, options: argparse.Namespace
-) -> dict[str, Result]:
-    """Return one round's results of a system."""
-    # A load that lasts until a snapshot leaves a large state, so the next one needs a new cluster.
-    groups = [SHORT_LOADS, *([each] for each in LONG_LOADS)] if options.snapshots else [list(shop.LOADS)]
-    rows = {}
-    for loads in groups:
-        rows |= await measure(start, loads, options)
-    if with_orm is not None:
-        print("  with the ORM:", file=sys.stderr)
-        # At the ORM's rate, the first snapshot is minutes away.
-        results = await measure(
-            with_orm, list(ORM_ROWS), argparse.Namespace(**vars(options) | {"snapshots": False})
-        )
-        rows |= {ORM_ROWS[load]: result for load, result in results.items()}
-    return rows
+def compare(
+    programs: dict[str, list[str]],
+    peers: dict[str, System],
+    loads: dict[str, Load],
+    options: argparse.Namespace,
+) -> None:
+    """Measure each of Oarlock's programs with each of the settings, and print the tables."""
+    systems, pairs = {} if options.no_peers else dict(peers), []
+    for kind, program in programs.items():
+        for settings in options.settings:
+            name = f"{kind}, {settings}"
+            ours = members.oarlock_systems(name, program, settings, options.checkout)
+            pairs += [(name, other) for other in [*peers, *ours] if other != name]
+            systems |= ours
+    loads = {title: load._replace(at_leader=options.role == "leader") for title, load in loads.items()}
+    results = asyncio.run(interleaving.compare(systems, loads, options))
+    interleaving.show(results, sorted(pairs, key=lambda pair: list(peers | systems).index(pair[1])), options)
 
 
 def main() -> None:
@@ -134,61 +123,28 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("--rounds", type=int, default=3, help="number of rounds (default: 3)")
-    add("--seconds", type=float, default=5.0, help="duration of the concurrent orders (default: 5)")
-    add(
-        "--snapshots",
-        action="store_true",
-        help="without the ORM, prolong them until each member has a snapshot",
-    )
-    add("--settings", nargs="+", choices=SETTINGS, default=["plain", "both"], help="default: plain both")
+    add("--states", nargs="+", choices=shop.SHOPS, default=list(shop.SHOPS), help="default: both")
     add("--role", choices=["leader", "follower"], default="follower", help="of the callers' member")
-    add("--against", type=Path, help="also compare with the src directory of another release")
+    add("--snapshots", action="store_true", help="prolong concurrent orders until each member has a snapshot")
+    add("--no-orm", action="store_true", help="leave out the rows with the ORM")
+    add("--no-peers", action="store_true", help="measure neither PostgreSQL nor the floor")
     add("--postgres", type=Path, default=find_postgres(), help="the directory with initdb and postgres")
-    add("--directory", type=Path, default="/var/tmp", help="a directory on a disk (default: /var/tmp)")
+    members.add_arguments(parser, ["secret", "secret+shared"])
+    interleaving.add_arguments(parser)
     options = parser.parse_args()
-    if options.postgres is None:
+    if options.postgres is None and not options.no_peers:
         parser.error("found no PostgreSQL server: install one, or pass --postgres")
-    if options.rounds < 1 or options.seconds <= 0:
-        parser.error("--rounds and --seconds must be positive")
-    if options.against and not (options.against / "oarlock/__init__.py").exists():
-        parser.error(f"{options.against} has no package oarlock: pass the src directory of a checkout")
     warn_if_unoptimized()
-    adopt_shared_members()
-    ours = {}
-    for kind in shop.SHOPS:
-        for name in options.settings:
-            arguments = options.role, json.dumps(SETTINGS[name])
-            with_orm = partial(start_oarlock, shop.ORM, *arguments) if kind == "SQLite" else None
-            ours[f"{kind}, {name}"] = partial(start_oarlock, kind, *arguments), with_orm
-    theirs = partial(start_postgres, options.postgres), partial(start_postgres_with_orm, options.postgres)
-    systems = {POSTGRES: theirs}
-    for name, starts in ours.items():
-        systems[name] = starts
-        if options.against:
-            source = options.against.resolve()
-            systems[name + OTHER] = [each and partial(each, source=source) for each in starts]
-    results = defaultdict(list)
-    for number in range(options.rounds):
-        for name in in_turn(list(systems), number):
-            print(f"round {number + 1} of {options.rounds}: {name}", file=sys.stderr)
-            for load, result in asyncio.run(measure_rows(*systems[name], options)).items():
-                results[name, load].append(result)
-
-    print(f"\n{machine()}; rounds: {options.rounds}")
-    print(f"Oarlock's callers are at a {options.role}, and its columns are ratios to {POSTGRES}")
-    for heading, field, unit in (("rate", "rate", "/s"), ("CPU time per call", "cpu", "µs")):
-        rows, changes = [], []
-        for load in [*shop.LOADS, *ORM_ROWS.values()]:
-            values = {name: [getattr(each, field) for each in results[name, load]] for name in systems}
-            ratios = [ratio_of_rounds(values[name], values[POSTGRES]) for name in ours]
-            rows.append([load, rounded(median(values[POSTGRES]), unit), *ratios])
-            if options.against:
-                changes.append(
-                    [load, *(ratio_of_rounds(values[name], values[name + OTHER]) for name in ours)]
-                )
-        print_table([heading, POSTGRES, *ours], rows)
-        print_table([f"{heading}, over the other release's", *ours], changes)
+    print(f"Oarlock's callers are at a {options.role}")
+    programs = {kind: ["harness/shop.py", kind] for kind in options.states}
+    peers = {POSTGRES: System(partial(start_postgres, options.postgres)), FLOOR: members.floor()}
+    prolonged = ["orders, 32 callers", "orders of one item, 32 callers"] if options.snapshots else []
+    compare(programs, peers, {title: LOADS[title] for title in LOADS if title not in prolonged}, options)
+    for title in prolonged:  # Such a load leaves a large state, so the next one needs new clusters.
+        compare(programs, peers, {title: LOADS[title]._replace(through_snapshot=True)}, options)
+    if not options.no_orm:
+        peers = {POSTGRES: System(partial(start_postgres_with_orm, options.postgres))}
+        compare({"SQLite": ["harness/orm_shop.py"]}, peers, ORM_LOADS, options)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 // A replicated counter or shop on hashicorp/raft with its BoltDB store, which fsyncs every batch of entries.
 //
-// This program is the counterpart of library_member.py, and has the same arguments and protocol.
+// This program is the counterpart of library_member.py, and has the protocol of harness/members.py.
 package main
 
 import (
@@ -11,6 +11,7 @@ import (
 	"io"
 	"log"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -139,6 +140,8 @@ func start(machine raft.FSM, variant, directory, own string, addresses []string)
 	config := raft.DefaultConfig()
 	config.LocalID = raft.ServerID(own)
 	config.LogLevel = "error"
+	// A suspended cluster must keep its leader.
+	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = time.Hour, time.Hour, time.Hour
 	cachedEntries := 512
 	if variant == "batching" {
 		config.MaxAppendEntries = 1024 // the largest value that the library accepts
@@ -148,7 +151,7 @@ func start(machine raft.FSM, variant, directory, own string, addresses []string)
 	check(os.MkdirAll(directory, 0o700))
 	store := must(raftboltdb.NewBoltStore(filepath.Join(directory, "raft.db")))
 	snapshots := must(raft.NewFileSnapshotStore(directory, 1, os.Stderr))
-	transport := must(raft.NewTCPTransport(own, nil, 3, 10*time.Second, os.Stderr))
+	transport := must(raft.NewTCPTransport(own, nil, 3, time.Hour, os.Stderr))
 	var cluster raft.Configuration
 	for _, address := range addresses {
 		server := raft.Server{ID: raft.ServerID(address), Address: raft.ServerAddress(address)}
@@ -156,7 +159,25 @@ func start(machine raft.FSM, variant, directory, own string, addresses []string)
 	}
 	check(raft.BootstrapCluster(config, store, store, snapshots, transport, cluster))
 	entries := must(raft.NewLogCache(cachedEntries, store))
-	return must(raft.NewRaft(config, machine, entries, store, snapshots, transport))
+	node := must(raft.NewRaft(config, machine, entries, store, snapshots, transport))
+	if own == addresses[0] {
+		campaign(transport, addresses)
+	}
+	return node
+}
+
+// campaign starts an election without waiting for the timeout, as soon as all members listen.
+func campaign(transport *raft.NetworkTransport, addresses []string) {
+	for _, address := range addresses {
+		connection, err := net.Dial("tcp", address)
+		for ; err != nil; connection, err = net.Dial("tcp", address) {
+			time.Sleep(20 * time.Millisecond)
+		}
+		check(connection.Close())
+	}
+	request := raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+	own := transport.LocalAddr()
+	check(transport.TimeoutNow(raft.ServerID(own), own, &request, new(raft.TimeoutNowResponse)))
 }
 
 // add replicates a command, and returns the counter's new value.
@@ -166,8 +187,8 @@ func add(node *raft.Raft, command []byte) uint64 {
 	return future.Response().(uint64)
 }
 
-// load returns the number of completed calls, the growth of the counter, and the elapsed seconds.
-func load(node *raft.Raft, next func() []byte, callers int, seconds float64) (uint64, uint64, float64) {
+// load returns the number of completed calls, and the elapsed seconds.
+func load(node *raft.Raft, next func() []byte, callers int, seconds float64) (uint64, float64) {
 	var calls atomic.Uint64
 	var running sync.WaitGroup
 	before := add(node, next())
@@ -176,7 +197,7 @@ func load(node *raft.Raft, next func() []byte, callers int, seconds float64) (ui
 		running.Add(1)
 		go func() {
 			defer running.Done()
-			for time.Since(started).Seconds() < seconds {
+			for first := true; first || time.Since(started).Seconds() < seconds; first = false {
 				add(node, next())
 				calls.Add(1)
 			}
@@ -184,7 +205,10 @@ func load(node *raft.Raft, next func() []byte, callers int, seconds float64) (ui
 	}
 	running.Wait()
 	elapsed := time.Since(started).Seconds()
-	return calls.Load(), add(node, next()) - 1 - before, elapsed
+	if growth := add(node, next()) - 1 - before; growth != calls.Load() {
+		log.Fatalf("%d calls succeeded, and the counter grew by %d", calls.Load(), growth)
+	}
+	return calls.Load(), elapsed
 }
 
 func main() {

@@ -1,10 +1,9 @@
 """A replicated counter or shop on Oarlock or PySyncObj: one of the three processes of library_calls.py.
 
-    library_member.py asyncio|uvloop|pysyncobj[-SETTINGS] LOAD DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...
+    library_member.py asyncio|uvloop LOAD SETTINGS DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...
+    library_member.py pysyncobj[-VARIANT] DIRECTORY OWN_ADDRESS ADDRESS,ADDRESS,...
 
-Once a leader is elected, each member prints ``leader: true`` or ``leader: false``. For each input line
-``CALLERS SECONDS``, the leader then runs a load, and prints the number of completed calls, the growth of the
-counter, and the elapsed seconds. A shop counts its orders. The member exits at the end of its input.
+It has the protocol of `harness.members`. A shop counts its orders, so that each load can check its calls.
 
 This script uses only Oarlock's public API, so that it also runs with other checkouts.
 """
@@ -22,11 +21,14 @@ from itertools import cycle, repeat
 from typing import Any
 from uuid import UUID
 
+import pydantic
 import uvloop
+from harness.callers import blocking_requests, replica_arguments, requests, run_tasks, run_threads
 
 import oarlock
+import oarlock.sync
 
-ELECTION_TIMEOUT = 60.0
+START_SECONDS = 60.0
 ORDERS = 10_000
 """The callers place this many different orders in turn, so that the state has the same size at any rate."""
 PYSYNCOBJ_SETTINGS = {
@@ -76,24 +78,19 @@ class Order:
     note: str | None = None
 
 
-def models() -> tuple[Any, Any]:
-    """Return `Order` and `Line` as Pydantic models."""
-    import pydantic  # The other loads run without it.
+class LineModel(pydantic.BaseModel):
+    sku: str
+    count: int = pydantic.Field(gt=0)
+    price: Decimal
 
-    class LineModel(pydantic.BaseModel):
-        sku: str
-        count: int = pydantic.Field(gt=0)
-        price: Decimal
 
-    class OrderModel(pydantic.BaseModel):
-        id: UUID
-        customer: str
-        placed: datetime
-        status: Status
-        lines: list[LineModel]
-        note: str | None = None
-
-    return OrderModel, LineModel
+class OrderModel(pydantic.BaseModel):
+    id: UUID
+    customer: str
+    placed: datetime
+    status: Status
+    lines: list[LineModel]
+    note: str | None = None
 
 
 def new_order(order_class: Any, line_class: Any, number: int) -> Any:
@@ -109,56 +106,70 @@ def new_order(order_class: Any, line_class: Any, number: int) -> Any:
     )
 
 
-def shop_of(order_class: Any) -> Any:
-    class Shop(oarlock.StateMachine):
-        orders: dict[UUID, order_class]
-        value: int
+class Shop(oarlock.StateMachine):
+    orders: dict[UUID, Order]
+    value: int
 
-        def __init__(self) -> None:
-            self.orders, self.value = {}, 0
+    def __init__(self) -> None:
+        self.orders, self.value = {}, 0
 
-        @oarlock.command
-        def add(self, order: order_class) -> int:
-            self.orders[order.id] = order
-            self.value += 1
-            return self.value
+    @oarlock.command
+    def add(self, order: Order) -> int:
+        self.orders[order.id] = order
+        self.value += 1
+        return self.value
 
-    return Shop
+
+class ModelShop(oarlock.StateMachine):
+    orders: dict[UUID, OrderModel]
+    value: int
+
+    def __init__(self) -> None:
+        self.orders, self.value = {}, 0
+
+    @oarlock.command
+    def add(self, order: OrderModel) -> int:
+        self.orders[order.id] = order
+        self.value += 1
+        return self.value
 
 
 def workload(load: str) -> tuple[Any, Iterator[Any]]:
     """Return the class of the state machine, and the arguments of its command `add`."""
     if load == "counter":
         return Counter, repeat(1)
-    order_class, line_class = models() if load == "pydantic" else (Order, Line)
-    return shop_of(order_class), cycle(
-        [new_order(order_class, line_class, number) for number in range(ORDERS)]
-    )
+    shop, *classes = (ModelShop, OrderModel, LineModel) if load == "pydantic" else (Shop, Order, Line)
+    return shop, cycle([new_order(*classes, number) for number in range(ORDERS)])
 
 
-async def run_oarlock(load: str, directory: str, own: str, addresses: list[str]) -> None:
-    machine, arguments = workload(load)
-    peers = {f"m{number}": f"http://{address}" for number, address in enumerate(addresses)}
-    name = f"m{addresses.index(own)}"
-    async with oarlock.Replica(machine(), name=name, data_dir=directory, initial_cluster=peers) as replica:
+def report(calls: int, elapsed: float, growth: int) -> None:
+    if calls != growth:
+        sys.exit(f"{calls:,} calls succeeded, and the counter grew by {growth:,}")
+    print(calls, elapsed, flush=True)
 
-        async def call_until(end: float) -> int:
-            calls = 0
-            while time.monotonic() < end:
-                await replica.submit(machine.add, next(arguments))
-                calls += 1
-            return calls
 
-        await replica.wait_for_leader(ELECTION_TIMEOUT)
-        print("leader:", str(replica.is_leader).lower(), flush=True)
-        while line := await asyncio.to_thread(sys.stdin.readline):
-            callers, seconds = line.split()
-            before = await replica.submit(machine.add, next(arguments))
-            started = time.monotonic()
-            calls = await asyncio.gather(*(call_until(started + float(seconds)) for _ in range(int(callers))))
-            elapsed = time.monotonic() - started
-            after = await replica.submit(machine.add, next(arguments)) - 1
-            print(sum(calls), after - before, elapsed, flush=True)
+async def run_oarlock(machine: Any, arguments: Iterator[Any], options: dict[str, Any]) -> None:
+    async with oarlock.Replica(machine(), **options) as replica:
+
+        def add() -> Any:
+            return replica.submit(machine.add, next(arguments))
+
+        await replica.wait_for_leader(START_SECONDS)
+        async for callers, seconds, _ in requests(lambda: replica.is_leader):
+            before = await add()
+            report(*await run_tasks(add, callers, seconds), await add() - 1 - before)
+
+
+def run_blocking_oarlock(machine: Any, arguments: Iterator[Any], options: dict[str, Any]) -> None:
+    with oarlock.sync.Replica(machine(), **options) as replica:
+
+        def add() -> int:
+            return replica.submit(machine.add, next(arguments))
+
+        replica.wait_for_leader(START_SECONDS)
+        for callers, seconds, _ in blocking_requests(lambda: replica.is_leader):
+            before = add()
+            report(*run_threads(add, callers, seconds), add() - 1 - before)
 
 
 def run_pysyncobj(settings: dict[str, Any], own: str, addresses: list[str]) -> None:
@@ -178,12 +189,10 @@ def run_pysyncobj(settings: dict[str, Any], own: str, addresses: list[str]) -> N
     counter = Replicated()
     while not counter.isReady():
         time.sleep(0.05)
-    print("leader:", str(counter._isLeader()).lower(), flush=True)
-    for line in sys.stdin:
-        callers, seconds = line.split()
+    for callers, seconds, _ in blocking_requests(counter._isLeader):
         before, started = counter.value, time.monotonic()
-        calls = call_pysyncobj(counter, int(callers), started + float(seconds))
-        print(calls, counter.value - before, time.monotonic() - started, flush=True)
+        calls = call_pysyncobj(counter, callers, started + seconds)
+        report(calls, time.monotonic() - started, counter.value - before)
 
 
 def call_pysyncobj(counter: Any, callers: int, end: float) -> int:
@@ -206,12 +215,17 @@ def call_pysyncobj(counter: Any, callers: int, end: float) -> int:
     return calls
 
 
-def main(variant: str, load: str, directory: str, own: str, addresses: str) -> None:
+def main(variant: str, *rest: str) -> None:
     if variant in PYSYNCOBJ_SETTINGS:
+        _, own, addresses = rest
         run_pysyncobj(PYSYNCOBJ_SETTINGS[variant], own, addresses.split(","))
+        return
+    options = replica_arguments(*rest[1:])
+    if options.pop("blocking", False):
+        run_blocking_oarlock(*workload(rest[0]), options)
     else:
         run = uvloop.run if variant == "uvloop" else asyncio.run
-        run(run_oarlock(load, directory, own, addresses.split(",")))
+        run(run_oarlock(*workload(rest[0]), options))
 
 
 if __name__ == "__main__":

@@ -30,10 +30,11 @@ from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
 
+from harness.interleaving import WARM_UP_SECONDS
 from harness.meters import cpu_seconds
 from harness.postgres import find_postgres, start_servers
+from harness.process_trees import adopt_shared_members, cpu_of_tree, kill_shared_members
 from harness.report import machine, print_table, ratio_of_rounds, rounded, run_benchmark, warn_if_unoptimized
-from harness.shop_runs import WARM_UP_SECONDS, adopt_shared_members, cpu_of_tree, kill_shared_members
 from harness.systems import executable, in_turn
 
 from oarlock.errors import OarlockError

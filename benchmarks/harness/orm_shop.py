@@ -68,4 +68,4 @@ class OrmShop(oarlock.SqliteMachine):
 
 
 if __name__ == "__main__":
-    shop.main({shop.ORM: OrmShop}, *sys.argv[1:])
+    shop.main(OrmShop, *sys.argv[1:])

@@ -16,15 +16,15 @@ from typing import Any
 
 import asyncpg
 
-from harness.shop_runs import (
-    stop,
-)
+from harness.members import stop
 from oarlock.errors import OarlockError
 from oarlock.server.processes import HOST, TIMEOUT
 
 CONFIGURATION = """
     synchronous_standby_names = 'ANY 1 (*)'
     unix_socket_directories = ''
+    wal_sender_timeout = 0
+    wal_receiver_timeout = 0
     log_min_messages = panic
 """
 HAS_STANDBYS = "select count(*) = 2 from pg_stat_replication where sync_state = 'quorum'"

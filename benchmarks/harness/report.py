@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import platform
 import sys
@@ -44,6 +45,22 @@ def ratio_of_rounds(ours: Sequence[float], theirs: Sequence[float]) -> str:
         return MISSING
     text = ratio(median(ours), median(theirs))
     return text if len(ratios) == 1 else f"{text} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def ratio_of_pairs(ours: Sequence[float], theirs: Sequence[float]) -> str:
+    """Format the median of the pairs' ratios, followed by its 90 % confidence interval.
+
+    The interval is that of the sign test, which assumes no distribution. With fewer than five pairs, it is
+    their whole range, and its confidence is lower.
+    """
+    ratios = sorted(one / other for one, other in zip(ours, theirs, strict=False) if other)
+    if not ratios:
+        return MISSING
+    count, outside = len(ratios), 0
+    while 20 * sum(math.comb(count, below) for below in range(outside + 2)) <= 2**count:
+        outside += 1
+    text = f"{median(ratios):.2f}"
+    return text if count == 1 else f"{text} ({ratios[outside]:.2f} to {ratios[-1 - outside]:.2f})"
 
 
 def print_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
