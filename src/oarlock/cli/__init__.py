@@ -205,8 +205,11 @@ def run(arguments: list[str]) -> int:
         return 130
     except OarlockError as error:
         return _fail(explained(error), 2 if isinstance(error, UsageError | DataDirError) else 1)
-    except UnicodeEncodeError:  # protobuf strings must be valid UTF-8
-        return _fail("a name, password or address is not valid UTF-8")
+    except UnicodeEncodeError:  # Protobuf's strings and standard output must be valid UTF-8.
+        return _fail(
+            "a name, password, address or value is not valid UTF-8: it has an undecodable byte or a lone "
+            "surrogate"
+        )
     except OutputError as error:
         return BROKEN_PIPE if error.broken_pipe else _fail(str(error))
     except OSError as error:
