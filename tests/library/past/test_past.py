@@ -193,6 +193,25 @@ def test_a_listed_command_keeps_the_characters_that_a_code_page_lacks(member: Ma
     assert "wipe('Łódź')".encode() in listed
 
 
+class Halved:
+    def __repr__(self) -> str:
+        return "half of \ud83d"
+
+
+class StoreWithLabel(oarlock.StateMachine):
+    @oarlock.command
+    def label(self) -> None:
+        self.text = Halved()
+
+
+def test_a_lone_surrogate_in_the_state_is_shown_as_an_escape(member: Make, cli: Cli, data: Path) -> None:
+    with member(StoreWithLabel()) as replica:
+        replica.submit(StoreWithLabel.label)
+        index = replica.status().applied_index
+    shown = cli("inspect", data, "--state", index, f"--machine={__name__}:StoreWithLabel")
+    assert r"text = half of \ud83d" in shown
+
+
 def test_named_structures_need_no_class(member: Make, cli: Cli, data: Path, tmp_path: Path) -> None:
     with (
         closing(PortReservation()) as ports,

@@ -202,7 +202,7 @@ class MemberPast:
             )
         else:
             for name, value in _contents(machine).items():
-                click.echo(f"{name} = {pformat(value, width=_WIDTH, compact=True, sort_dicts=False)}")
+                _echo(f"{name} = {pformat(value, width=_WIDTH, compact=True, sort_dicts=False)}")
             if adapter.backend.no_snapshots:
                 click.echo(
                     f"Warning: this may not be the whole state: {_lack_of_snapshots(adapter)}", err=True
@@ -259,7 +259,7 @@ class MemberPast:
             )
             if entry.index > self._past.log.commit_index:
                 line += "  (not known to be committed)"
-            click.echo(f"  {line}{outcomes.get(entry.index, '')}")
+            _echo(f"  {line}{outcomes.get(entry.index, '')}")
 
     def _date(self, entry: Entry) -> str:
         date = self._past.dates.estimate(entry)
@@ -391,3 +391,8 @@ def _contents(machine: object) -> dict[str, Any]:
     return {
         name: shown(each) for name, each in attributes(machine).items() if not name.startswith("__oarlock")
     }
+
+
+def _echo(text: str) -> None:
+    """Print what a class's own `__repr__` may have written, with an escape for a lone surrogate."""
+    click.echo(text.encode(errors="backslashreplace").decode())
