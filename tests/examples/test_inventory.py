@@ -52,7 +52,7 @@ RUN_BY = {
     "docs/guide/library/recipes.md": [REMOTE] * 6,
     "docs/guide/library/remote.md": [REMOTE, REMOTE, LIBRARY],
     "docs/guide/library/secure.md": [LIBRARY] * 2,
-    "docs/guide/library/sqlalchemy.md": ["sqlalchemy/test_guide.py"] * 5,
+    "docs/guide/library/sqlalchemy.md": ["sqlalchemy/test_guide.py"] * 7,
     "docs/guide/library/sqlite-files.md": [
         "sqlite/plain/test_guide.py",
         *["sqlite/plain/test_behavior.py"] * 2,

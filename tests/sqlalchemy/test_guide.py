@@ -4,22 +4,28 @@ from __future__ import annotations
 
 import runpy
 import sys
+from contextlib import closing
 from datetime import date
 from pathlib import Path
 from types import ModuleType
+from typing import Annotated, Any
 
+import httpx2
 import pytest
 from alembic import command
 from alembic.config import Config
+from fastapi import Depends, FastAPI
+from sqlmodel import Session, SQLModel, create_engine
 
-from oarlock import CommandFailed
+from oarlock import CommandFailed, Replica
 from oarlock.machine.versions import encode_switch
+from oarlock.server.processes import HOST, PortReservation
 from tests.sqlite.members import Leader
 from tests.sqlite.test_statement_log import assert_replays
 from tests.test_docs import ROOT, blocks
 
 PAGE = ROOT / "docs/guide/library/sqlalchemy.md"
-BLOG, GLOBAL, MIGRATED, SEASON = blocks(PAGE, "python")
+BLOG, GLOBAL, MIGRATED, SEASON, ROUTE_BEFORE, ROUTE_AFTER = blocks(PAGE, "python")
 FIRST = """
 revision, down_revision = "1a6f", None
 def upgrade():
@@ -71,12 +77,29 @@ def test_the_global_session_serves_one_instance_after_another(
     assert (leader.submit(cls.post, "b"), cls().post("b")) == (2, 1)
 
 
-def test_the_season_returns_its_race(tmp_path: Path) -> None:
+async def post_race(route: str, names: dict[str, Any]) -> Any:
+    app = FastAPI()
+    code = compile(route, PAGE.name, "exec", dont_inherit=True)
+    exec(code, names | {"app": app, "Annotated": Annotated, "Depends": Depends})
+    async with httpx2.AsyncClient(transport=httpx2.ASGITransport(app), base_url="http://season") as client:
+        return (await client.post("/races", params={"day": date(2020, 1, 2).isoformat()})).json()
+
+
+@pytest.mark.slow
+async def test_the_route_returns_the_same_race_after_its_move(tmp_path: Path) -> None:
     (path := tmp_path / "season.py").write_text(SEASON)
-    program, day = runpy.run_path(str(path)), date(2020, 1, 2)
-    (leader := Leader(program["Season"]())).apply(encode_switch(2))
-    race = leader.submit(program["Season"].add, program["Race"](day=day))
-    assert (race.id, race.day) == (1, day)
+    program, engine = runpy.run_path(str(path)), create_engine(f"sqlite:///{tmp_path / 'season.db'}")
+    SQLModel.metadata.create_all(engine, [program["Race"].__table__])
+    with Session(engine) as session:
+        before = await post_race(ROUTE_BEFORE, program | {"get_session": lambda: session})
+    engine.dispose()
+    with closing(PortReservation()) as ports:
+        peers = {"a": f"http://{HOST}:{ports.take()}"}
+        async with Replica(program["Season"](), name="a", data_dir=None, initial_cluster=peers) as replica:
+            after = await post_race(
+                ROUTE_AFTER, program | {"Member": Annotated[Any, Depends(lambda: replica)]}
+            )
+    assert before == after == {"id": 1, "day": "2020-01-02"}
 
 
 def test_alembic_replaces_a_table_with_one_changed_line_in_its_template(tmp_path: Path) -> None:
