@@ -12,6 +12,7 @@ from oarlock.machine.built_in.deadlines import plain, shallow_copy, unexpired, w
 from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.incremental import CopyOnWriteMachine, FrozenState
+from oarlock.machine.evolution.implied_queries import follows_items
 from oarlock.machine.loans import current_loans
 from oarlock.machine.topics import topic
 
@@ -139,6 +140,11 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
     @query
     def keys(self) -> list[K]:
         return list(plain(self._items))
+
+    @query
+    @follows_items
+    def values(self) -> list[V]:
+        return list(self.__own_all().values())
 
     @query
     def copy(self) -> dict[K, V]:

@@ -15,6 +15,7 @@ from oarlock.machine.encoding.details import Details
 from oarlock.machine.encoding.encoded import Encoded
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.evolution.compatibility import Problem, mismatches
+from oarlock.machine.evolution.implied_queries import result_types
 from oarlock.machine.evolution.nodes import ClassSchema, Node, Types, Untranslatable
 from oarlock.machine.evolution.other_versions import translated_shape
 from oarlock.machine.evolution.translation import Translation
@@ -161,11 +162,12 @@ class SchemaGuard:
             )
 
     def _for_results(self, name: str, member: ClassSchema) -> Translation | None:
-        if name not in self._own.results or name not in member.results:
-            return None
         translations = self._member(member).results
         if name not in translations:
-            translations[name] = Translation(self._own.results[name], member.results[name])
+            ours, theirs = result_types(self._own, name), result_types(member, name)
+            if ours is None or theirs is None:
+                return None
+            translations[name] = Translation(ours, theirs)
         return translations[name]
 
 
