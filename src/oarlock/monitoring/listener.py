@@ -20,6 +20,11 @@ _CONNECTIONS_MAX: Final = 256
 _BODY_BYTES_MAX: Final = 4096
 """No endpoint takes a request body."""
 _TEXT: Final = (("Content-Type", "text/plain; charset=utf-8"),)
+_NO_ETCD_SERVER: Final = (
+    "this is the monitoring port of a Replica, and no etcd server. `oarlock replica status DATA_DIR` lists "
+    "the members, and `oarlock replica remove DATA_DIR NAME` removes one. For ready members, give --config "
+    "admin.toml in place of DATA_DIR"
+)
 
 
 def page_server(
@@ -33,6 +38,7 @@ def page_server(
     server = Server(limits=Limits(max_connections=_CONNECTIONS_MAX), max_message_bytes=_BODY_BYTES_MAX)
     pages = StatusPages(replica, {"oarlock": replica.status().version})
     server.http = partial(_answer, names, pages, _metrics_page(replica, more_metrics))
+    server.no_grpc = _NO_ETCD_SERVER
     return server
 
 

@@ -24,6 +24,7 @@ T = TypeVar("T")
 
 FILE = click.Path(dir_okay=False, path_type=Path)
 DIRECTORY = click.Path(file_okay=False, path_type=Path)
+_EXISTING = click.Path(exists=True, file_okay=False, path_type=Path)
 _CHANGE_SECONDS = 30.0
 _admin_file = click.option("--config", type=FILE, help="admin.toml. [OARLOCK_CLUSTER]")
 _days = click.option(
@@ -143,16 +144,29 @@ def _serve(
 
 
 @command("status", short_help="Show the members, and diagnose what is wrong.")
+@click.argument("data_dir", required=False, type=_EXISTING)
 @_admin_file
 @timeout_option(2)
 @json_option
-def _status(config: Path | None, timeout: float, write_out: str) -> int:
-    """Show the members, and what is wrong, as `oarlock doctor` does."""
+def _status(data_dir: Path | None, config: Path | None, timeout: float, write_out: str) -> int:
+    """Show the members, and what is wrong, as `oarlock doctor` does.
+
+    With DATA_DIR, ask only the member that is running in it, such as a Replica in your own program.
+    """
+    from oarlock.cli.replica.running_member import show_status
     from oarlock.cli.tools.doctor import report
     from oarlock.ready.statuses import gather_statuses
 
+    if data_dir is not None:
+        _refuse_both(config)
+        return show_status(data_dir, write_out)
     note_target(config)
     return report(run_async(gather_statuses(config, timeout)), write_out)
+
+
+def _refuse_both(config: Path | None) -> None:
+    if config is not None:
+        raise UsageError("give either DATA_DIR or --config admin.toml")
 
 
 @command("add")
@@ -196,13 +210,26 @@ def _explain_changes(paths: list[Path]) -> None:
 
 
 @command("remove")
-@click.argument("name")
+@click.argument("words", nargs=-1, required=True, metavar="[DATA_DIR] NAME")
 @_admin_file
-def _remove(name: str, config: Path | None) -> None:
-    """Remove a member permanently."""
+def _remove(words: tuple[str, ...], config: Path | None) -> None:
+    """Remove a member permanently.
+
+    For Replicas in your own program, give the DATA_DIR of any running member. For ready members, give
+    --config, so that their files are updated, too.
+    """
+    from oarlock.cli.replica.running_member import remove_member
     from oarlock.library.remote.settings import find_endpoints
     from oarlock.ready.membership import remove_host
 
+    *directories, name = words
+    if len(directories) > 1:
+        raise UsageError("remove one member at a time: oarlock replica remove DATA_DIR NAME")
+    if directories:
+        _refuse_both(config)
+        return remove_member(Path(directories[0]), name)
+    if config is None and not os.environ.get("OARLOCK_CLUSTER"):
+        raise UsageError("give DATA_DIR before the name, or --config admin.toml, or set OARLOCK_CLUSTER")
     admin = _admin_path(config)
     changed = with_cluster(
         find_endpoints(admin), _CHANGE_SECONDS, lambda access: remove_host(access, admin, name)

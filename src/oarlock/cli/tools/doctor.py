@@ -68,40 +68,43 @@ def report(statuses: dict[str, Status | str], write_out: str, if_all_silent: str
     Args:
         if_all_silent: Further advice, for the case that none of the user's endpoints has answered.
     """
-    from oarlock.monitoring.doctor import Severity, diagnose
+    from oarlock.monitoring.doctor import diagnose
 
-    findings = diagnose(statuses)
+    if write_out != "json":
+        for endpoint, status in statuses.items():
+            print_line(f"{endpoint}: {status if isinstance(status, str) else summary(status)}")
+        click.echo()
+    if not all(isinstance(status, str) for status in statuses.values()):
+        return print_findings(diagnose(statuses), write_out)
+    findings, hints = diagnose(statuses), current_hints()
+    code = print_findings(findings, write_out, with_advice=not hints)
+    if write_out != "json" and (advice := hints.for_diagnosis if hints else if_all_silent):
+        print_line(f"{'':8}  → {advice}")
+    return code
+
+
+def print_findings(findings: list[Finding], write_out: str, *, with_advice: bool = True) -> int:
+    """Print a diagnosis, and return the exit code."""
+    from oarlock.monitoring.doctor import Severity
+
     if write_out == "json":
         click.echo(json_line([_plain(finding) for finding in findings]), nl=False)
     else:
-        _print(statuses, findings, if_all_silent)
+        for finding in findings:
+            print_line(f"{finding.severity.name:<8}  {finding.text}")
+            if finding.advice and with_advice:
+                print_line(f"{'':8}  → {finding.advice}")
+        if not findings:
+            click.echo("Nothing is wrong.")
     return 1 if any(finding.severity >= Severity.WARNING for finding in findings) else 0
 
 
-def _print(statuses: dict[str, Status | str], findings: list[Finding], if_all_silent: str) -> None:
-    for endpoint, status in statuses.items():
-        _print_line(f"{endpoint}: {status if isinstance(status, str) else _summary(status)}")
-    click.echo()
-    are_all_silent = all(isinstance(status, str) for status in statuses.values())
-    hints = current_hints() if are_all_silent else None
-    for finding in findings:
-        _print_line(f"{finding.severity.name:<8}  {finding.text}")
-        if finding.advice and not hints:
-            _print_line(f"{'':8}  → {finding.advice}")
-    if hints:
-        _print_line(f"{'':8}  → {hints.for_diagnosis}")
-    elif are_all_silent and if_all_silent:
-        _print_line(f"{'':8}  → {if_all_silent}")
-    if not findings:
-        click.echo("Nothing is wrong.")
-
-
-def _print_line(text: str) -> None:
+def print_line(text: str) -> None:
     """Print untrusted text from a member, escaping control characters."""
     click.echo(text if text.isprintable() else repr(text)[1:-1])
 
 
-def _summary(status: Status) -> str:
+def summary(status: Status) -> str:
     if status.waiting:
         return f"{status.name or 'no name yet'} ({status.id or 'no ID yet'}), {status.state}"
     role = "learner" if status.learner else status.role

@@ -1,7 +1,8 @@
 """Passes admin requests from the command line to a running `Replica`, through files in its data directory.
 
 File permissions provide the access control, so no port has to be protected. The member deletes the file
-`REQUEST.ID.order`, executes the request, and writes the outcome to `REQUEST.ID.done`.
+`REQUEST.ID.order`, executes the request, and writes the outcome to `REQUEST.ID.done`. A request about
+a member ends with a hyphen and that member's ID.
 """
 
 from __future__ import annotations
@@ -15,9 +16,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+import msgspec
+
 from oarlock.errors import DataDirError, OarlockError, with_code
 from oarlock.host.files import read_bytes, remove
+from oarlock.library.access import MemberAccess
 from oarlock.library.in_thread import in_thread
+from oarlock.raft.types import Change
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import unusable
 
@@ -25,8 +30,8 @@ _SCAN_SECONDS = 0.5
 _POLL_SECONDS = 0.05
 _VALID_SECONDS = 10.0
 """Requests older than this are ignored, because their sender has already timed out."""
-_NAME = re.compile(r"([a-z]+)\.[0-9a-f]{16}\.(order|done)")
-_RESPONSE_BYTES_MAX = 1 << 16
+_NAME = re.compile(r"[a-z]+(-[0-9a-f]{1,16})?\.[0-9a-f]{16}\.(order|done)")
+_RESPONSE_BYTES_MAX = 1 << 24
 _UNSUPPORTED = "unsupported request"
 """The response of every release to a request that it does not know."""
 
@@ -80,15 +85,29 @@ def response_to(data_dir: Path, request: str, timeout: float) -> str:
     return text
 
 
-async def serve_requests(data_dir: Path, handlers: Mapping[str, Callable[[], Awaitable[object]]]) -> None:
+def member_requests(access: MemberAccess, timeout: float) -> dict[str, Callable[..., Awaitable[object]]]:
+    """Return the handlers for `oarlock replica status` and `remove`."""
+
+    async def status() -> str:
+        return msgspec.json.encode(access.status(timeout)).decode()
+
+    async def remove_member(member: str) -> int:
+        await access.change_membership(Change(remove=(int(member, 16),)), timeout)
+        return 0
+
+    return {"status": status, "remove": remove_member}
+
+
+async def serve_requests(data_dir: Path, handlers: Mapping[str, Callable[..., Awaitable[object]]]) -> None:
     """Execute the admin requests that appear in a data directory. Runs until cancelled."""
     while True:
         await asyncio.sleep(_SCAN_SECONDS)
         with suppress(OSError):  # the sender times out
             for path in await in_thread(_collect, data_dir):
-                perform = handlers.get(path.name.partition(".")[0])
+                request, *arguments = path.name.partition(".")[0].split("-")
+                perform = handlers.get(request) if bool(arguments) == (request == "remove") else None
                 try:
-                    response = _UNSUPPORTED if perform is None else await perform()
+                    response = _UNSUPPORTED if perform is None else await perform(*arguments)
                 except OarlockError as error:
                     response = str(error)
                 await in_thread(path.with_suffix(".done").write_text, f"{response}\n", "utf-8")

@@ -54,6 +54,7 @@ class Server(CallContext):
         admit: called before a large JSON body is decoded, with the call and a function that decodes the body.
             `admit` either calls the decoding function or fails the call.
         unavailable: if not empty, all gRPC calls fail with UNAVAILABLE and this message.
+        no_grpc: the same with FAILED_PRECONDITION, for a server that only ever answers plain HTTP.
         call_counters: per-method call counters. Read the counters through `count`, which brings them up to
             date.
     """
@@ -68,6 +69,7 @@ class Server(CallContext):
         self._early: dict[str, EarlyHandler] = {}
         self.http: Handler = not_found
         self.unavailable = ""
+        self.no_grpc = ""
         limits = replace(limits or Limits(), max_http_body=2 * max_message_bytes)
         self._listener = Listener(limits, self._accept)
         self._listener.http = self._plain
@@ -223,6 +225,8 @@ class Server(CallContext):
                 raise RpcError(StatusCode.INTERNAL, "gRPC calls are POST requests")
             if self.unavailable:
                 raise RpcError(StatusCode.UNAVAILABLE, self.unavailable)
+            if self.no_grpc:
+                raise RpcError(StatusCode.FAILED_PRECONDITION, self.no_grpc)
             if path not in self._methods:
                 raise RpcError(StatusCode.UNIMPLEMENTED, f"unknown method {path[:200]}")
             given = block.get(b"grpc-timeout")
