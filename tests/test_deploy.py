@@ -187,7 +187,7 @@ def queries(*, for_ready_members: bool) -> list[str]:
     row = [panel["title"] for panel in panels].index("Ready members")
     panels = panels[row + 1 :] if for_ready_members else panels[:row]
     alerts = [rule["expr"] for rule in groups[for_ready_members]["rules"]]
-    return alerts + [target["expr"] for panel in panels for target in panel["targets"]]
+    return alerts + [target["expr"] for panel in panels for target in panel.get("targets", ())]
 
 
 def metrics_in(expressions: list[str]) -> set[str]:

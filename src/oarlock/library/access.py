@@ -228,6 +228,10 @@ class Access(ABC):
     def outage(self) -> str:
         """Return why the cluster is known to be unavailable, or "". Thread-safe."""
 
+    def member_name(self) -> str:
+        """Return the name of the member in use, or the URL of a remote one; "" for none. Thread-safe."""
+        return ""
+
     def restores(self) -> int:
         """Return how often this object has followed its cluster into a new epoch. Thread-safe."""
         return 0
@@ -243,6 +247,8 @@ class Access(ABC):
 
 class MemberAccess(Access):
     """The interface between a `Replica` and its own member, with no failover to other members."""
+
+    name: str
 
     @property
     @abstractmethod
@@ -277,6 +283,9 @@ class MemberAccess(Access):
     @abstractmethod
     def running(self) -> Runtime:
         """Return the runtime of an in-process member. The caller must be on the member's event loop."""
+
+    def member_name(self) -> str:
+        return self.name
 
     def outage(self) -> str:
         view = self.view()

@@ -237,6 +237,7 @@ class ClusterHandle(Requests[M]):
             patience=self._timeout,
             alive=self._sessions,
             loop=self._access.loop(),
+            member_name=self._access.member_name,
         )
 
     async def _id_of(self, who: str | int) -> int:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -73,6 +73,12 @@ class Methods:
         for function in queries_of(type(served)) if served is not adapter.machine else ():
             with suppress(UsageError):  # a local call reports it
                 self._by_name[function.__name__] = _Method("", served, function, spec_of(function))
+
+    def names(self) -> Iterator[tuple[str, str, str]]:
+        """Yield each name of the application's methods, with the method's current name and its kind."""
+        for name, method in self._by_name.items():
+            if not name.startswith(BUILT_IN):
+                yield name, method.prefix + method.spec.name, kind_of(method.function) or ""
 
     def decoder(self, name: str) -> Callable[[bytes], Any]:
         """Return the function that decodes a method's results. It raises `UsageError` for a wrong type."""

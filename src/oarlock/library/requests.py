@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
+from sys import modules
 from types import FunctionType, MethodType
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
@@ -11,6 +13,7 @@ import msgspec
 from oarlock.batteries.locks import Locks
 from oarlock.batteries.queue import Queue
 from oarlock.errors import RequestTimeout, UsageError
+from oarlock.library import tracing
 from oarlock.library.access import Access, QueryCall
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job
@@ -147,16 +150,30 @@ class Requests(Generic[M]):
             UsageError: This is not a command of the state machine, or an argument or the result does not
                 match its annotation.
         """
+        if tracing.API in modules and tracing.is_on():
+            with self._span("command", command):
+                return await self._submit(command, args, kwargs)
+        # The usual case of `_submit` is inlined, because another coroutine would be much of its cost.
+        known = self._submitted.get(command) if type(command) in _METHOD_TYPES else None
+        if known is None or self._fail_fast:
+            return await self._submit(command, args, kwargs)
+        prefix, spec = known
+        return await self._access.submit(
+            spec.encode(prefix, args, kwargs), spec.results.decode, self._timeout
+        )
+
+    def _span(self, kind: str, method: Any) -> AbstractContextManager[None]:
+        return tracing.call_span(kind, self.machine, self._prefix, method, self._access.member_name)
+
+    def _submit(self, command: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
         if self._fail_fast:
             self._check_outage()
         known = self._submitted.get(command) if type(command) in _METHOD_TYPES else None
         if known is None and isinstance(command, bytes):
             data = encode_bytes(self.machine, command, args, kwargs)
-            return await self._access.submit(data, msgspec.msgpack.decode, self._timeout)
+            return self._access.submit(data, msgspec.msgpack.decode, self._timeout)
         prefix, spec = known or self._look_up(command)
-        return await self._access.submit(
-            spec.encode(prefix, args, kwargs), spec.results.decode, self._timeout
-        )
+        return self._access.submit(spec.encode(prefix, args, kwargs), spec.results.decode, self._timeout)
 
     def _look_up(self, command: Any) -> tuple[str, MethodSignature]:
         """Return the prefix and the signature of a command, and remember them. Raises `UsageError`."""
@@ -190,6 +207,11 @@ class Requests(Generic[M]):
                 its annotation.
         """
         question = QueryCall(*locate(self.machine, self._prefix, query), args, kwargs)
+        if tracing.API in modules and tracing.is_on():
+            with self._span("query", query):
+                if self._fail_fast:
+                    self._check_outage()
+                return cast(R, await self._access.query(question, self._timeout, self._max_staleness))
         if self._fail_fast:
             self._check_outage()
         return cast(R, await self._access.query(question, self._timeout, self._max_staleness))

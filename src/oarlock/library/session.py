@@ -30,6 +30,7 @@ from oarlock.errors import (
 from oarlock.host.concurrency.loop_affinity import LoopAffinity
 from oarlock.host.concurrency.relay import relay
 from oarlock.host.concurrency.slots import Slots
+from oarlock.library import tracing
 from oarlock.library.access import Decode
 from oarlock.library.exactly_once import Attempts
 from oarlock.machine import Machine, StateMachine
@@ -93,6 +94,7 @@ class Session(Generic[M]):
         patience: float,
         alive: dict[Session[M], None],
         loop: asyncio.AbstractEventLoop | None = None,
+        member_name: Callable[[], str] = str,
     ) -> None:
         """Called by `Replica`.
 
@@ -102,6 +104,7 @@ class Session(Generic[M]):
             alive: The replica's open sessions, from which this session removes itself when it ends.
             loop: The loop that owns the session, and to which other loops relay their calls. None: only
                 the running loop may use the session.
+            member_name: See `Access.member_name`.
         """
         self._own_loop = LoopAffinity("this session", "session.submit(…)", _RESUME)
         self._loop = loop or asyncio.get_running_loop()
@@ -111,7 +114,7 @@ class Session(Generic[M]):
         self.id = id_
         self.next_serial = next_serial
         self.machine = machine
-        self._send = send
+        self._send, self._member_name = send, member_name
         self._alive = alive
         alive[self] = None
         self._request_timeout = patience
@@ -168,6 +171,19 @@ class Session(Generic[M]):
         return SessionPart(self, part, f"{name_of_part(self.machine, part)}.")
 
     async def _submit(
+        self,
+        machine: StateMachine | Machine,
+        prefix: str,
+        command: Callable[..., Any] | bytes,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> Any:
+        if not tracing.is_on():
+            return await self._encode_and_run(machine, prefix, command, args, kwargs)
+        with tracing.call_span("command", machine, prefix, command, self._member_name):
+            return await self._encode_and_run(machine, prefix, command, args, kwargs)
+
+    async def _encode_and_run(
         self,
         machine: StateMachine | Machine,
         prefix: str,

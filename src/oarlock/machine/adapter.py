@@ -77,6 +77,9 @@ class MachineAdapter:
             is installed or the version is switched, the callback receives "" as the name.
         on_failure: A callback that receives the name, the index and the exception of each failed method,
             unless its changes were undone.
+        on_undone: A callback that receives the name and the exception of each command that has failed on a
+            database. It runs in the command's thread.
+        on_failed_query: A callback that receives the exception of each failed query, in any thread.
         on_tenure: A callback that receives the previous tenure and the index, whenever a tenure begins.
         recent: The latest commands and their results, while this member has listeners.
         context: The context variables of commands and snapshots.
@@ -114,6 +117,8 @@ class MachineAdapter:
         self.extensions.on_epoch = self._end_sessions
         self.on_change: Callable[[str, Sequence[Any]], None] | None = None
         self.on_failure: Callable[[str, int, BaseException], None] | None = None
+        self.on_undone: Callable[[str, BaseException], None] = lambda name, error: None
+        self.on_failed_query: Callable[[BaseException], None] = lambda error: None
         self.on_tenure: Callable[[Tenure, int], None] = lambda before, index: None
         self.recent: RecentCommands | None = None
         self.context = FixedContext(type(backend.machine))
@@ -124,7 +129,7 @@ class MachineAdapter:
         self.loans = Loans(lambda: self.extensions.level >= Since.LOANS)
         self._sessions = Sessions()
         self.fingerprints = Fingerprints()
-        self.causes = Causes()
+        self.causes = Causes([backend.machine, *self.parts])
         # These two serve tools, which run any build. A member has its own, with its guards.
         self._captures = Captures(self, veto=lambda: str)
         self._dispatcher = Dispatcher(self, may_execute=lambda index: True)

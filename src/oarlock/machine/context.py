@@ -28,14 +28,24 @@ def note_context(machine: type) -> None:
     # A module may change its decimal context below the class. The copy only sees that if the context exists.
     if frame is not None and "getcontext" in frame.f_code.co_names:
         decimal.getcontext()
-    _defined_in[machine] = copy_context()
+    _defined_in[machine] = untraced_context()
+
+
+def untraced_context() -> Context:
+    """Return a copy of the current context without OpenTelemetry's, for work that outlasts the caller."""
+    context = Context()
+    for variable, value in copy_context().items():
+        if not type(value).__module__.startswith("opentelemetry."):
+            context.run(variable.set, value)
+    return context
 
 
 class FixedContext:
     """A copy of the context in which a class was defined, and in which its member was created and started.
 
     Where those differ, the later one counts. A decimal context only counts if the program has changed it,
-    because each thread gets the default one when it first computes.
+    because each thread gets the default one when it first computes. The trace that was active is left out,
+    because the commands have nothing to do with it.
 
     Attributes:
         of_commands: The context of all commands. It lasts, so that it does not matter where a batch ends.
@@ -47,7 +57,7 @@ class FixedContext:
 
     def adopt_current(self) -> None:
         """Add the context of the caller. No command may have run yet."""
-        self._sources.append(copy_context())
+        self._sources.append(untraced_context())
         self._initial = Context()
         self._decimal = decimal.Context()
         untouched = (_settings(self._decimal), _PYTHONS_SETTINGS)

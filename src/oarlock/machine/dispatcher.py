@@ -161,6 +161,8 @@ class Dispatcher:
     def as_result(self, error: Exception, command: Command) -> Exception:
         """Return an exception as a result, with tracebacks only if a `StateMachine`'s caller can see them."""
         request = command.request
+        if type(request) is Call:
+            self._adapter.causes.keep_frames(error)
         if request is None or type(request) is Call or self._adapter.backend.stage is not None:
             drop_tracebacks(error)
         return error
@@ -206,9 +208,10 @@ class Dispatcher:
             encoded = spec.results.encode(result)
         except CommandFailed as failure:
             sessions.leave(id_, serial, Outcome.of_error(FAILED, failure, called))
-            if failure.__cause__ is not None:
+            if (cause := failure.__cause__) is not None:
                 # Every member does this, and the exception may refer to the whole state.
-                causes.keep_for_retries(call, causes.as_data(failure.__cause__, is_brief=True))
+                causes.keep_for_retries(call, causes.as_data(cause, is_brief=True), causes.frames_note(cause))
+                del cause  # Its traceback refers to this frame, which would close a cycle.
             raise
         except UsageError as error:
             sessions.leave(id_, serial, Outcome.of_error(WRONG_RESULT, error, called))

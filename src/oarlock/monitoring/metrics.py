@@ -19,7 +19,7 @@ from prometheus_client.registry import Collector
 
 from oarlock.host.pauses import Cause
 from oarlock.rpc.http2.exchange import Exchange
-from oarlock.runtime.metrics import PAUSE_BOUNDS, Histogram
+from oarlock.runtime.metrics import PAUSE_BOUNDS, Histogram, MethodCalls
 from oarlock.runtime.status import PeerReport, Status
 
 gauge, counter = GaugeMetricFamily, CounterMetricFamily
@@ -67,6 +67,8 @@ def member_metrics(status: Status) -> Iterator[Metric]:
     yield from _consensus(status)
     yield from _peers(status)
     yield from _machine(status)
+    if status.machine is not None:
+        yield from _calls(measured.calls)
     problem = status.snapshot.problem or (status.machine and status.machine.snapshot_problem)
     yield gauge("oarlock_snapshot_failing", "Whether the last snapshot failed.", bool(problem))
     yield histogram_family(
@@ -117,6 +119,24 @@ def _machine(status: Status) -> Iterator[Metric]:
     yield gauge("oarlock_machine_halted", "Whether this member is halted.", bool(machine.halted))
     yield gauge(
         "oarlock_machine_quarantined_states", "Diverged states in quarantine.", len(machine.quarantined)
+    )
+
+
+def _calls(calls: Mapping[str, MethodCalls]) -> Iterator[Metric]:
+    """Yield the metrics of each command and query that has been called."""
+    labels = ["kind", "method"]
+    total = counter("oarlock_calls", "Calls that have ended, by outcome.", labels=[*labels, "outcome"])
+    for name, each in calls.items():
+        # Prometheus only sees that a counter has risen if it knows the value from before.
+        counts = {"ok": sum(each.durations.counts) - sum(each.failures.values()), "failed": 0} | each.failures
+        for outcome, count in counts.items():
+            total.add_metric([each.kind, name, outcome], count)
+    yield total
+    yield histogram_family(
+        "oarlock_call_duration_seconds",
+        "Time from a call's arrival at this member to its outcome.",
+        labels,
+        {(each.kind, name): each.durations for name, each in calls.items()},
     )
 
 

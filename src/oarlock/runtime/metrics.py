@@ -23,6 +23,7 @@ BOUNDS: Final = tuple(0.001 * 2**power for power in range(14))
 _ROUND_TRIP_BOUNDS: Final = tuple(0.0001 * 2**power for power in range(16))
 """The buckets that etcd uses for round trips."""
 PAUSE_BOUNDS: Final = (0.5, 1.0, 2.0, 4.0, 8.0)
+CALL_BOUNDS: Final = tuple(0.00025 * 2**power for power in range(16))
 SLOW_APPLY: Final = 0.1
 """Threshold in seconds for a slow apply, as in etcd."""
 
@@ -51,6 +52,23 @@ class Histogram(msgspec.Struct):
         return Histogram(self.bounds, self.counts.copy(), self.seconds)
 
 
+class MethodCalls(msgspec.Struct):
+    """The calls of one command or query that have ended.
+
+    Attributes:
+        kind: "command" or "query".
+        durations: how long all of them took.
+        failures: how many of them had each outcome other than "ok".
+    """
+
+    kind: str
+    durations: Histogram = msgspec.field(default_factory=lambda: Histogram(CALL_BOUNDS))
+    failures: dict[str, int] = {}
+
+    def copy(self) -> MethodCalls:
+        return MethodCalls(self.kind, self.durations.copy(), self.failures.copy())
+
+
 class RuntimeMetrics:
     """Measurements of one member: write latency, vote results and leader changes.
 
@@ -68,6 +86,7 @@ class RuntimeMetrics:
         leader_changes: how often this member learned of a new leader.
         votes: by member ID, the member's latest vote reply, and when it arrived.
         round_trips: by member ID, how long round trips to the member took.
+        calls: by name, the calls of each method of a user's class. The library records them.
     """
 
     def __init__(self) -> None:
@@ -85,6 +104,7 @@ class RuntimeMetrics:
         self.leader_changes = 0
         self.votes: dict[NodeId, tuple[PreVoteReply | RequestVoteReply, float]] = {}
         self.round_trips: defaultdict[NodeId, Histogram] = defaultdict(lambda: Histogram(_ROUND_TRIP_BOUNDS))
+        self.calls: dict[str, MethodCalls] = {}
 
     def written(self, seconds: float) -> None:
         """Record how long a write took until it was durable."""

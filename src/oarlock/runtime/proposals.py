@@ -54,6 +54,12 @@ from oarlock.raft.types import COMMAND, NOBODY, Term
 from oarlock.runtime.deadlines import DeadlineTimer, report
 
 OnDone = Callable[[Any, BaseException | None], None]
+OnFinished = Callable[[list[bytes], list[Any], Sequence[Any], bool, float], None]
+"""Gets a group of proposals that has ended.
+
+The arguments are its tagged commands, their requests, their outcomes, whether one of these is an exception,
+and when the group began.
+"""
 Ours = dict[int, bytes]
 """Locates this member's own proposals in a committed batch.
 
@@ -101,6 +107,8 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
     only_in: Term = ANY
     """The only term in which these proposals may be appended."""
     is_urgent: bool = False
+    began: float = 0.0
+    """When the first proposal was added, on `Proposals.clock`."""
     sent_in: Term = _QUEUED
     batch: int = 0
     """The number of the last `Propose` that carried these proposals; 0 if they were appended locally."""
@@ -173,6 +181,9 @@ class Proposals:
         self._number = 0
         self.is_urgent: Callable[[bytes], bool] | None = None
         """Selects the commands that a leader may let overtake. They share no message with the others."""
+        self.on_finished: OnFinished = lambda commands, requests, outcomes, has_failures, began: None
+        self.clock: Callable[[], float] = lambda: 0.0
+        """Times the groups for `on_finished`."""
         self.count = 0
         """The number of pending proposals."""
         self.size = 0
@@ -232,7 +243,7 @@ class Proposals:
         tag = _TAG.pack(self._origin, self._number)
         is_urgent = self.is_urgent is not None and self.is_urgent(data)
         self._open = self._waiting[tag] = _ProposalBundle(
-            [tag + data], [on_done], [request], timeout, deadline, only_in, is_urgent
+            [tag + data], [on_done], [request], timeout, deadline, only_in, is_urgent, self.clock()
         )
         self.queued.append(tag)
         if deadline < self._expiry.due:
@@ -506,7 +517,7 @@ class Proposals:
         self.count -= len(bundle.commands)
         self.size -= sum(map(len, bundle.commands))
         invariant(len(outcomes) == len(bundle.callers), "each caller has one outcome")
-        fatal = None
+        fatal, failed = None, self.failed
         bundle.callers.reverse()
         for outcome in outcomes:
             # Waking a caller allocates an object. Freeing its callback at once makes up for that, so that a
@@ -522,5 +533,6 @@ class Proposals:
                 fatal = violated  # deferred: the other callers would never get their results
             except Exception as raised:
                 report(raised)
+        self.on_finished(bundle.commands, bundle.requests, outcomes, self.failed != failed, bundle.began)
         if fatal is not None:
             raise fatal

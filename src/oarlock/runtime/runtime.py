@@ -34,7 +34,7 @@ from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.out_of_band import OutOfBandChannel
 from oarlock.runtime.own_entry import OwnEntry
 from oarlock.runtime.ports import LogStorage, SnapshotStorage, Transport, VettingCheck
-from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
+from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, OnFinished, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.recovery import InitialState, prepare, recover
@@ -505,6 +505,10 @@ class Runtime:
             on_done(None, error)
         else:
             ready_loop.schedule()
+
+    def observe_proposals(self, on_finished: OnFinished, clock: Callable[[], float]) -> None:
+        """Report each group of proposals that ends, which costs far less than a callback for each one."""
+        self._proposals.on_finished, self._proposals.clock = on_finished, clock
 
     def has_room(self) -> bool:
         """Whether another command fits into the window: see `oarlock.runtime.apply_pace`."""

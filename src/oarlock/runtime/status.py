@@ -20,7 +20,7 @@ from oarlock.raft import NodeId, Raft, Role
 from oarlock.raft.messages import PreVoteReply
 from oarlock.raft.progress import Progress
 from oarlock.raft.types import NOBODY
-from oarlock.runtime.metrics import Histogram
+from oarlock.runtime.metrics import Histogram, MethodCalls
 from oarlock.runtime.ports import PeerStatus
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
@@ -184,6 +184,8 @@ class Measurements(msgspec.Struct, frozen=True, kw_only=True):
     """How long the pauses took that came near the election timeout, by cause."""
     recent_pauses: tuple[Pause, ...] = ()
     """The latest of these pauses, oldest first."""
+    calls: dict[str, MethodCalls] = {}
+    """The calls that this member's callers have made, by the name of each method that has had any."""
 
 
 class AlarmStatus(msgspec.Struct, frozen=True):
@@ -552,6 +554,9 @@ def member_status(
             snapshots=observations.snapshots.copy(),
             round_trips={hexadecimal(peer): way.copy() for peer, way in observations.round_trips.items()},
             pauses={cause: each.copy() for cause, each in observations.pauses.items()},
+            calls={
+                name: each.copy() for name, each in observations.calls.items() if any(each.durations.counts)
+            },
             recent_pauses=tuple(
                 Pause(cause, seconds, now - ended) for cause, seconds, ended in observations.recent_pauses
             ),

@@ -23,7 +23,7 @@ from oarlock.errors import LeadershipLost
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking
 from oarlock.host.concurrency.threads import is_blocking
 from oarlock.library.recipes.leadership import ReplicaLeadership as AsyncReplicaLeadership
-from oarlock.library.recipes.running import is_interruption
+from oarlock.library.recipes.running import is_interruption, log_end
 from oarlock.library.recipes.verdicts import restart_delay
 from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.runtime.leader_jobs import enter_job, leave_job
@@ -65,6 +65,7 @@ class ReplicaLeadership(Held):
                     return call_blocking(job, leading)
             except Exception as error:
                 if not is_interruption(error):
+                    log_end("the leader", error)
                     raise
                 delay = restart_delay(error)
             time.sleep(delay)

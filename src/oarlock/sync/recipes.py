@@ -12,13 +12,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
-from oarlock.errors import RequestTimeout
+from oarlock.errors import LockHeld, RequestTimeout
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking, require_finished
 from oarlock.host.concurrency.termination import postponing_sigterm
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job as AsyncJob
 from oarlock.library.recipes.lock import ReplicaLock as AsyncLock
-from oarlock.library.recipes.running import is_interruption
+from oarlock.library.recipes.running import is_interruption, log_end
 from oarlock.library.recipes.verdicts import restart_delay
 from oarlock.library.recipes.watch import QueryWatch as AsyncWatch
 from oarlock.sync.background import unless_allowed, wait
@@ -57,6 +57,8 @@ class ReplicaLock(HeldLease[AsyncLock]):
                     return call_blocking(job, lock)
             except Exception as error:
                 if not (lock.token and is_interruption(error)):
+                    if lock.token or not isinstance(error, LockHeld):
+                        log_end(f"the lock {self.name!r}", error)
                     raise
                 delay = restart_delay(error)
             time.sleep(delay)

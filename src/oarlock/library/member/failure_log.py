@@ -1,6 +1,6 @@
-"""`FailureLog`: reports the exceptions of commands that look like bugs, because commands are not undone.
+"""`FailureLog`: reports those exceptions of commands and queries that look like bugs.
 
-A program refuses a command with a `raise` statement, and knows what it has changed by then. Any other
+A program refuses a call with a `raise` statement, and knows what it has changed by then. Any other
 exception has struck at a place that the program has not chosen.
 """
 
@@ -10,30 +10,40 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
-from functools import cache, partial
+from functools import partial
+from inspect import unwrap
 from types import CodeType, TracebackType
 
 from oarlock.errors import CommandFailed
 from oarlock.host.escaping import one_line
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.analysis.contents import Program, is_known_library
+from oarlock.machine.analysis.contents import is_known_library
 from oarlock.machine.analysis.uses import is_at_raise
+from oarlock.machine.declare import queries_of
+from oarlock.machine.execution.causes import text_of
 from oarlock.machine.recent_commands import CommandRecord
 
 _log = logging.getLogger("oarlock.library")
 
 QUIET_SECONDS = 60.0
-"""How long further failures of a command in the same line are only counted."""
+"""How long further failures of a method in the same line are only counted."""
 _TEXT_MAX = 500
 """An exception's message may quote an argument of any size."""
+_NOT_UNDONE = (
+    ". Commands are not undone, so its earlier changes remain: let the command validate its input before it "
+    "changes the state, and refuse bad input with `raise`"
+)
 
 _Place = tuple[str, CodeType, int]
-"""A command's name, and a line of the program. So the program's size bounds the number of places."""
+"""A method's name, and a line of the program. So the program's size bounds the number of places."""
 
 
 class FailureLog:
-    """Logs the unexpected exceptions of one member's commands, and gives its listeners a `Gap` for each.
+    """Logs the unexpected exceptions of the methods that one member runs, in any thread.
+
+    Listeners get a `Gap` for each such command that was not undone.
 
     Args:
         replayed: Returns the index up to which the member has applied the commands before, and logged them.
@@ -41,13 +51,23 @@ class FailureLog:
 
     def __init__(self, machine: MachineAdapter, replayed: Callable[[], int]) -> None:
         self._machine = machine
-        classes = [base for each in (machine.backend.machine, *machine.parts) for base in type(each).__mro__]
-        self._is_of_program = cache(Program(classes).has)
+        self._is_of_program = machine.causes.is_of_program
         self._replayed = replayed
         self._loop = asyncio.get_running_loop()
         self._context = copy_context()
         self._quiet_until: dict[_Place, float] = {}
         self._omitted: Counter[_Place] = Counter()
+        self._queries = {
+            getattr(unwrap(query), "__code__", None): query.__name__
+            for each in (machine.backend.machine, *machine.parts)
+            for query in queries_of(type(each))
+        }
+
+    def attach(self) -> None:
+        """Begin to receive the failures of the state machine."""
+        machine = self._machine
+        machine.on_failure, machine.on_undone = self.note, self._note_undone
+        machine.on_failed_query = self._note_query
 
     def note(self, name: str, index: int, error: BaseException) -> None:
         """Report an exception that a command has just raised, unless it is a refusal."""
@@ -57,7 +77,17 @@ class FailureLog:
             why = f"the command {name} failed with {type(error).__name__}, and may have changed the state"
             recent.add(CommandRecord.of_failure(self._machine.extensions.epoch.number + index, why))
         if index > self._replayed():
-            self._log_or_count(name, index, error, line)
+            self._log_or_count(name, error, line, f"command {name} at index {index}", _NOT_UNDONE)
+
+    def _note_undone(self, name: str, error: BaseException) -> None:
+        if (line := self._unexpected_line(error)) is not None:
+            self._log_or_count(name, error, line, f"command {name}", ". It was undone")
+
+    def _note_query(self, error: BaseException) -> None:
+        if (line := self._unexpected_line(error)) is not None:
+            codes = (each.tb_frame.f_code for each in _frames(error))
+            name = next(filter(None, map(self._queries.get, codes)), line.tb_frame.f_code.co_qualname)
+            self._log_or_count(name, error, line, f"query {name}", "")
 
     def _unexpected_line(self, error: BaseException) -> TracebackType | None:
         """Return the program's last line in an exception's traceback, unless it has meant to raise it."""
@@ -70,32 +100,32 @@ class FailureLog:
         is_refusal = own[-1] is frames[-1] and is_at_raise(own[-1])
         return None if is_refusal and not isinstance(error, AssertionError | NotImplementedError) else own[-1]
 
-    def _log_or_count(self, name: str, index: int, error: BaseException, line: TracebackType) -> None:
+    def _log_or_count(
+        self, name: str, error: BaseException, line: TracebackType, call: str, then: str
+    ) -> None:
+        """Log that a call has failed, and what follows from that, unless this was logged a moment ago."""
         place, now = (name, line.tb_frame.f_code, line.tb_lineno), self._loop.time()
         if now < self._quiet_until.get(place, now):
             self._omitted[place] += 1
             return
         self._quiet_until[place] = now + QUIET_SECONDS
         # A handler would print the messages of the exception and of its causes with their line breaks.
-        text = one_line(f"{type(error).__name__}: {error}"[:_TEXT_MAX])
-        shown = CommandFailed(text).with_traceback(_frames(error)[1])
+        text = one_line(f"{type(error).__name__}: {text_of(error)}"[:_TEXT_MAX])
+        first = next(each for each in _frames(error) if not is_known_library(_module_of(each)))
+        shown = CommandFailed(text).with_traceback(first)
         # The program's handlers and filters must not run in the middle of a batch, in the commands' context.
-        write = partial(_write, name, index, shown, self._omitted.pop(place, 0))
-        self._loop.call_soon(write, context=self._context)
+        write = partial(_write, call, shown, self._omitted.pop(place, 0), then)
+        with suppress(RuntimeError):  # The event loop has been closed.
+            self._loop.call_soon_threadsafe(write, context=self._context)
 
 
-def _write(name: str, index: int, error: CommandFailed, omitted: int) -> None:
-    _log.error(
-        "the command %s at index %d failed with %s%s. Commands are not undone, so its earlier changes "
-        "remain: let the command validate its input before it changes the state, and refuse bad input with "
-        "`raise`",
-        *(name, index, error, f" ({omitted:,} more times since the last report)" if omitted else ""),
-        exc_info=error,
-    )
+def _write(call: str, error: CommandFailed, omitted: int, then: str) -> None:
+    more = f" ({omitted:,} more times since the last report)" if omitted else ""
+    _log.error("the %s failed with %s%s%s", call, error, more, then, exc_info=error)
 
 
 def _frames(error: BaseException) -> list[TracebackType]:
-    """Return the entries of an exception's traceback, of which the first is the dispatcher's."""
+    """Return the entries of an exception's traceback, beginning with the outermost call."""
     frames, frame = [], error.__traceback__
     while frame is not None:
         frames.append(frame)

@@ -23,7 +23,7 @@ from oarlock.errors import Busy, LeadershipLost, RequestTimeout, Stopped, UsageE
 from oarlock.host.clock import suspended
 from oarlock.host.concurrency.threads import CrossThreadCall, is_blocking
 from oarlock.library.access import MemberAccess
-from oarlock.library.recipes.running import is_interruption, run_job
+from oarlock.library.recipes.running import is_interruption, log_end, run_job
 from oarlock.library.recipes.verdicts import restart_delay
 from oarlock.raft import Role
 from oarlock.runtime.leader_jobs import enter_job, leave_job
@@ -76,8 +76,8 @@ class ReplicaLeadership:
         step. This method neither returns nor starts the job again before that thread has ended.
 
         The job is also restarted if it raises `RequestTimeout`, `OutcomeUnknown` or `Busy`, which indicate an
-        outage, or `WrongVersion` during a deployment. Any other exception propagates, and this member remains
-        the leader.
+        outage, or `WrongVersion` during a deployment. Any other exception is logged and propagates, and this
+        member remains the leader.
 
         Args:
             job: A function, with or without `async`. It receives a `ReplicaLeadership`, which has the
@@ -96,6 +96,7 @@ class ReplicaLeadership:
                     return await run_job(job, leading, leading._cancel)
             except Exception as error:
                 if not is_interruption(error):
+                    log_end("the leader", error)
                     raise
                 delay = restart_delay(error)
             await asyncio.sleep(delay)

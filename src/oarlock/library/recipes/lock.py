@@ -24,7 +24,7 @@ from oarlock.library.access import Access
 from oarlock.library.durations import Duration
 from oarlock.library.long_polls import EARLY
 from oarlock.library.recipes.lease import ABANDON_SECONDS, RENEW_AFTER, Handle, Lease
-from oarlock.library.recipes.running import is_interruption, run_job
+from oarlock.library.recipes.running import is_interruption, log_end, run_job
 from oarlock.library.recipes.verdicts import restart_delay
 from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.machine.built_in.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
@@ -92,7 +92,7 @@ class ReplicaLock(Lease):
 
         The job is cancelled if the lock is lost, and restarted when this process has the lock again. The job
         is also restarted if it raises `RequestTimeout`, `OutcomeUnknown` or `Busy`, or `WrongVersion` during
-        a deployment. Any other exception propagates.
+        a deployment. Any other exception is logged and propagates.
 
         A blocking function runs in a thread, which cannot be cancelled: it has to call `check` before each
         step. This method neither releases the lock nor starts the job again before that thread has ended.
@@ -108,6 +108,8 @@ class ReplicaLock(Lease):
                     return await run_job(job, lock, lock._cancel)
             except Exception as error:
                 if not (lock.token and is_interruption(error)):
+                    if lock.token or not isinstance(error, LockHeld):
+                        log_end(f"the lock {self.name!r}", error)
                     raise
                 delay = restart_delay(error)
             await asyncio.sleep(delay)

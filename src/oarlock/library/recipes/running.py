@@ -19,6 +19,7 @@ from oarlock.errors import (
     OutcomeUnknown,
     QueueEmpty,
     RequestTimeout,
+    Stopped,
     WrongVersion,
 )
 from oarlock.host.concurrency.callbacks import call_async, is_async, require_runnable
@@ -114,6 +115,12 @@ def _discard(result: object, error: BaseException | None) -> None:
         result.close()
     elif error is not None and not isinstance(error, LeadershipLost | LockLost):
         _log.warning("a job failed while it was being stopped", exc_info=error)
+
+
+def log_end(what: str, error: Exception) -> None:
+    """Log an exception that ends a job for good, because nobody may await the task that raises it."""
+    if not isinstance(error, Stopped):
+        _log.error("the job of %s has failed, and is not started again", what, exc_info=error)
 
 
 def is_interruption(error: Exception) -> bool:

@@ -59,6 +59,10 @@ class RemoteAccess(LinkAccess[FailoverLink]):
         link = self.link
         return link.obstacle() if link is not None and link.failover.in_outage else ""
 
+    def member_name(self) -> str:
+        link = self.link
+        return str(link.failover.address) if link is not None and link.is_connected else ""
+
     def applied_index(self) -> int:
         self.check()
         link = self.link
@@ -84,8 +88,7 @@ class RemoteClient(ClusterHandle[M]):
     @property
     def endpoint(self) -> str | None:
         """The URL of the member to which the client is connected, or None."""
-        link = self._access.link
-        return str(link.failover.address) if link is not None and link.is_connected else None
+        return self._access.member_name() or None
 
     async def start(self) -> None:
         """Connect now, instead of with the first request. ``async with`` calls this and `close`.

@@ -26,9 +26,11 @@ from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed, ResultToo
 from oarlock.library.remote.exception_data import DataEncoder, decode_data, is_record_or_enum
 from oarlock.library.remote.wire_names import pinned_class, pinned_module
 from oarlock.library.type_reference import module_of
+from oarlock.machine.execution.causes import FRAMES
 
 _TEXT_MAX = 10_000
 """The maximum length of a transmitted text, in characters. Longer texts are truncated."""
+_NOTES_MAX = 4
 _INTEGER_MAX = 1 << 63
 _SCALARS = (int, float, type(None), str, bytes)
 
@@ -83,6 +85,8 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
     """The exact class, if `name` is that of its base class. The log has such failures of SQLite commands."""
     data: dict[str | int, bytes] = {}
     """By position or name: the exact arguments and attributes that have become text."""
+    notes: list[str] | msgspec.UnsetType = msgspec.UNSET
+    """Only a response has this field, and only if there are notes. A log entry never grows by them."""
 
     @classmethod
     def of(cls, error: BaseException, *, is_brief: bool = False) -> Failure:
@@ -115,6 +119,15 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
             data=data,
         )
 
+    def with_notes(self, error: BaseException, frames: str) -> Failure:
+        """Add the latest notes of the exception that this describes, and one about its frames."""
+        own = vars(error).get("__notes__")
+        notes = [_plain(each) for each in [*(own if type(own) is list else ()), frames] if type(each) is str]
+        cause = self.cause
+        if cause is not None and error.__cause__ is not None:
+            cause = cause.with_notes(error.__cause__, getattr(error, FRAMES, ""))
+        return replace(self, cause=cause, notes=[*filter(None, notes)][-_NOTES_MAX:] or msgspec.UNSET)
+
     def exception(self, find: FindClass = any_imported) -> Exception:
         """Rebuild the exception, or return a `CommandFailed` if `find` does not accept its class."""
         name = self.subclass or self.name
@@ -125,9 +138,11 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
             with suppress(Exception):  # an argument has become text, such as the list in an `ExceptionGroup`
                 error = self._with_data(find)._build(kind)
         if error is None:
-            return CommandFailed(f"{self.name}: {', '.join(map(str, self.arguments))}")
-        if self.cause is not None:
+            error = CommandFailed(f"{self.name}: {', '.join(map(str, self.arguments))}")
+        elif self.cause is not None:
             error.__cause__ = self.cause.exception(find)
+        if self.notes:
+            vars(error)["__notes__"] = [*self.notes]  # `add_note` fails if the class is frozen.
         return error
 
     def _with_data(self, find: FindClass) -> Failure:

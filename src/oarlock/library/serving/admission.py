@@ -24,6 +24,7 @@ from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Decode
 from oarlock.library.builds.tracker import describe
 from oarlock.library.connections import why_still_starting
+from oarlock.library.serving.call_meter import IN_BULK, CallMeter
 from oarlock.library.serving.disk_limit import DiskLimit
 from oarlock.library.serving.overload import Overload, refusal, renewals_in
 from oarlock.library.serving.proposer import Proposer
@@ -64,9 +65,10 @@ class Admission:
         disk: DiskLimit,
         rollout: Rollout,
         peers: PeerCode,
+        meter: CallMeter,
     ) -> None:
         self._reads, self._runtime, self._machine = reads, reads.runtime, reads.machine
-        self._proposer, self._disk = proposer, disk
+        self._proposer, self._disk, self._meter = proposer, disk, meter
         self._rollout, self._peers = rollout, peers
         self._loop = asyncio.get_running_loop()
         self.is_open = self._is_awake = False
@@ -94,12 +96,26 @@ class Admission:
         if is_clear and self._runtime.has_room() and not needs_check:
             # Such a command neither waits nor comes back, and a ticket would be much of its cost.
             future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
-            self._proposer.start_local(data, MethodType(settle, future), timeout)
+            self._proposer.start_local(data, MethodType(settle, future), timeout, IN_BULK)
+            if future.done():  # It was refused, and belongs to no group.
+                self._meter.record(decode_call(data).name, self._meter.clock(), future.exception())
             return future
-        self.enter(
-            Ticket(decode_call(data), data, timeout, reply := AwaitedReply(), is_checked=True, decode=decode)
+        return self.call(
+            Ticket(decode_call(data), data, timeout, reply := AwaitedReply(), is_checked=True, decode=decode),
+            reply,
         )
-        return reply.outcome()
+
+    async def call(self, ticket: Ticket, reply: AwaitedReply) -> Any:
+        """Do the same as `enter` for a caller in this process, and return the result that `reply` gets."""
+        began = self._meter.clock()
+        try:
+            self.enter(ticket)
+            result = await reply.outcome()
+        except BaseException as error:
+            self._meter.record(ticket.call.name, began, error)
+            raise
+        self._meter.record(ticket.call.name, began)
+        return result
 
     def check_size(self, data: bytes) -> None:
         """Raise `UsageError` for a command that is too large for the log. Decoding it can take seconds."""

@@ -114,6 +114,8 @@ class Pending(msgspec.Struct, eq=False):
         command: The encoded call, if it is a command.
         waits: Whether it is a long poll.
         task: Is None for as long as callbacks suffice.
+        method: The name under which the metrics count it, or "" if they do not, or have done so.
+        began: When it arrived, on the clock of the metrics.
     """
 
     connection: Connection
@@ -122,6 +124,8 @@ class Pending(msgspec.Struct, eq=False):
     command: bytes | None
     waits: bool
     task: asyncio.Task[None] | None = None
+    method: str = ""
+    began: float = 0.0
 
     @property
     def is_command(self) -> bool:
@@ -156,6 +160,7 @@ class Connection(asyncio.Protocol):
         self.optional = self.has_same_code = False
         self.transport: asyncio.Transport
         self._acceptor, self._reads = acceptor, acceptor.frontend.reads
+        self._meter = acceptor.frontend.meter
         self._loop = asyncio.get_running_loop()
         self._frames = FrameReader(acceptor.greeting_bytes_max)
         self._accepted = self._closed = self._paused = self._resuming = False
@@ -317,11 +322,17 @@ class Connection(asyncio.Protocol):
     def _release(self, pending: Pending, task: object = None) -> None:
         """Stop counting a request against the limits. An outcome that arrives later is dropped."""
         del self._pending[pending.number]
+        if pending.method:
+            self._count(pending, asyncio.CancelledError())
         pending.task = None
         self._counts[pending.waits] -= 1
         self._bytes[pending.waits] -= pending.size
         if self._paused:
             self._resume_soon()
+
+    def _count(self, pending: Pending, error: BaseException) -> None:
+        self._meter.record(pending.method, pending.began, error)
+        pending.method = ""
 
     def _resume_soon(self) -> None:
         """Continue with the backlog in the next iteration, outside the callbacks of the runtime."""
@@ -352,9 +363,9 @@ class Connection(asyncio.Protocol):
         if self._pending.get(pending.number) is not pending:
             return
         if type(error) is Busy and self.writable.is_set():  # Under overload, most requests end here.
-            self._send_failure_now(pending, _failure_of(error), error)
+            self._send_failure_now(pending, self._failure_of(error), error)
             return self._release(pending)
-        self._spawn(pending, self._send_failure(pending, _failure_of(error), error))
+        self._spawn(pending, self._send_failure(pending, self._failure_of(error), error))
 
     def continue_in_task(self, pending: Pending, work: Callable[[], Awaitable[bytes | Result]]) -> None:
         """Send the outcome of a coroutine for a request that has no task, unless it was cancelled."""
@@ -372,17 +383,27 @@ class Connection(asyncio.Protocol):
             self._send_result(pending, outcome)
         except Exception as error:  # including those of a query
             # No variable may outlive this block with the error, whose traceback refers to this frame.
-            await self._send_failure(pending, _failure_of(error), error)
+            await self._send_failure(pending, self._failure_of(error), error)
+
+    def _failure_of(self, error: BaseException) -> Failure:
+        failure = Failure.of(error)
+        if type(error) is not Busy:  # Under overload, a refusal has to be cheap.
+            failure = failure.with_notes(error, self._reads.machine.causes.frames_note(error))
+        drop_tracebacks(error)  # They hold the request and its result, while the client may not be reading.
+        return failure
 
     def _send_result(self, pending: Pending, outcome: bytes | Result) -> None:
         result = outcome if isinstance(outcome, Result) else Result(outcome, self._reads.index)
         self._send(pending, _frame_of(pending, result))
+        self._meter.record(pending.method, pending.began)
+        pending.method = ""
 
     async def _send_failure(self, pending: Pending, failure: Failure, error: BaseException) -> None:
         await self.drain()
         self._send_failure_now(pending, failure, error)
 
     def _send_failure_now(self, pending: Pending, failure: Failure, error: BaseException) -> None:
+        self._count(pending, error)
         if self._acceptor.should_report(error):
             failure = replace(failure, index=self._reads.index)
             self._send(pending, frame(pending.number, failure))
@@ -432,12 +453,6 @@ class Connection(asyncio.Protocol):
 
 async def _returning(outcome: bytes | Result) -> bytes | Result:
     return outcome
-
-
-def _failure_of(error: BaseException) -> Failure:
-    failure = Failure.of(error)
-    drop_tracebacks(error)  # They hold the request and its result, while the client may not be reading.
-    return failure
 
 
 def _frame_of(pending: Pending, result: Result) -> bytes:

@@ -14,6 +14,7 @@ from oarlock.library.access import QueryCall
 from oarlock.library.exactly_once import retrying
 from oarlock.library.remote.interface import interface_checksum
 from oarlock.library.serving.admission import Admission
+from oarlock.library.serving.call_meter import CallMeter
 from oarlock.library.serving.disk_limit import DiskLimit
 from oarlock.library.serving.proposer import Proposer
 from oarlock.library.serving.reads import Reads
@@ -25,6 +26,7 @@ from oarlock.library.versions.peer_code import PeerCode
 from oarlock.library.versions.rollout import Rollout
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import Call, decode_call, encode_query, prepare_query
+from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.startup import Step
 
@@ -51,13 +53,15 @@ class Frontend:
         self._peers = peers
         self.runtime = runtime
         self.machine = machine
+        machine.causes.own_name, machine.causes.leader_name = self._own_name, self._leader_name
         self.interface_checksum = interface_checksum(machine.commands)
         self.reads = Reads(runtime, machine, trusted)
         self.waits = Waits(self.reads)
         self.proposer = Proposer(runtime, machine, self.waits)
         self.features = features
         self.disk_limit = DiskLimit(runtime, machine, runtime.disk_capacity)
-        self.admission = Admission(self.reads, self.proposer, self.disk_limit, rollout, peers)
+        self.meter = CallMeter(runtime, self.reads.methods)
+        self.admission = Admission(self.reads, self.proposer, self.disk_limit, rollout, peers, self.meter)
         self.submit = self.admission.submit
         self._loop = asyncio.get_running_loop()
         self._prepared = self.reads.prepared
@@ -70,6 +74,15 @@ class Frontend:
     def is_prepared(self) -> bool:
         """Whether `prepare` has finished."""
         return self._prepared.is_set()
+
+    def _own_name(self) -> str:
+        return f"member {member_name(self.runtime.raft, self.runtime.node_id)}"
+
+    def _leader_name(self, term: int) -> str:
+        raft = self.runtime.raft
+        if (leader := raft.leader_id) and raft.term == term:
+            return f"the leader, member {member_name(raft, leader)}"
+        return f"the leader of term {term}"
 
     def is_watched(self) -> bool:
         """Whether a caller waits for a change of the state."""
@@ -138,16 +151,24 @@ class Frontend:
         self.reads.holding, self.admission.is_open = holds, self.is_prepared and not holds
         self.admission.wake()
 
-    def query(
+    async def query(
         self, question: QueryCall, timeout: float, max_staleness: float, run: Callable[[], Any] | None = None
-    ) -> Awaitable[Any]:
+    ) -> Any:
         """Run a query for a caller in this process, which may pass the result of `prepare_query`."""
         run = run or prepare_query(question.machine, question.method, question.args, question.kwargs)
-        here = partial(self._query_here, question.method.__name__, run, max_staleness)
-        if (router := self.reads.router) is None:
-            return here(timeout)
-        elsewhere = partial(self._forward_query, router, question, max_staleness)
-        return router.read(here, elsewhere, timeout, is_brief=True)
+        name, began = question.method.__name__, self.meter.clock()
+        try:
+            if (router := self.reads.router) is None:
+                result = await self._query_here(name, run, max_staleness, timeout)
+            else:
+                here = partial(self._query_here, name, run, max_staleness)
+                elsewhere = partial(self._forward_query, router, question, max_staleness)
+                result = await router.read(here, elsewhere, timeout, is_brief=True)
+        except BaseException as error:
+            self.meter.record(question.prefix + name, began, error)
+            raise
+        self.meter.record(question.prefix + name, began)
+        return result
 
     async def _query_here(
         self, name: str, run: Callable[[], Any], max_staleness: float, timeout: float
@@ -177,7 +198,5 @@ class Frontend:
     async def send(self, call: Call, data: bytes, timeout: float, patience: float = 0.0) -> bytes:
         """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
         reply = AwaitedReply()
-        self.admission.enter(
-            Ticket(call, data, max(timeout, patience), reply, attempt=timeout, is_retry=retrying.get())
-        )
-        return cast(bytes, await reply.outcome())
+        ticket = Ticket(call, data, max(timeout, patience), reply, attempt=timeout, is_retry=retrying.get())
+        return cast(bytes, await self.admission.call(ticket, reply))

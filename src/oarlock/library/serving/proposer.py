@@ -74,13 +74,13 @@ class Proposer:
             delay = _PUT_SECONDS if self._waits.anticipate(call) else 0.0
         self.propose(command, reply.finish, call, timeout, delay and min(delay, _SHARE * timeout))
 
-    def start_local(self, command: bytes, on_done: OnDone, timeout: float) -> None:
+    def start_local(self, command: bytes, on_done: OnDone, timeout: float, request: object = True) -> None:
         """Replicate a command whose caller takes the result as an object."""
         if self._waits.workers:
             self._waits.anticipate(decode_call(command))
         if self.batch:  # A deferred `put` precedes the `get` of its worker.
             self.flush()
-        self._runtime.propose(command, on_done, True, timeout)
+        self._runtime.propose(command, on_done, request, timeout)
 
     async def _retry(self, call: Call, command: bytes, timeout: float) -> bytes:
         deadline = self._loop.time() + timeout

@@ -247,14 +247,19 @@ class Reads:
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
         """Run a query on the local state, after checking that the state is readable."""
         self.check_readable()
-        return self.machine.read(query, clock)
+        try:
+            return self.machine.read(query, clock)
+        except QueryInterrupted:
+            raise
+        except Exception as error:
+            self.machine.on_failed_query(error)
+            raise
 
     def read_briefly(self, query: Callable[[], T], clock: QueryClock) -> T:
         """Like `read`, but raise `QueryInterrupted` if the query belongs in a thread."""
-        self.check_readable()
         if self.machine.backend.has_transactions:
             query = partial(self._slow.attempt, query)
-        return self.machine.read(query, clock)
+        return self.read(query, clock)
 
     def off_the_loop(self, query: PreparedQuery) -> PreparedQuery:
         """Return a query that runs in a thread from its start, if it reads a database."""
@@ -308,7 +313,11 @@ class Reads:
 
     async def read_slowly(self, name: str, query: Callable[[], T], timeout: float) -> T:
         """Run a query that was interrupted. It needs no tick, because nothing in a database expires."""
-        result = await self._slow.run(name, query, timeout)
+        try:
+            result = await self._slow.run(name, query, timeout)
+        except Exception as error:
+            self.machine.on_failed_query(error)
+            raise
         self._valid_until = None
         return result
 

@@ -45,6 +45,7 @@ from oarlock.library.remote.messages import (
     WriteSnapshot,
     encode,
 )
+from oarlock.library.serving.call_meter import name_in
 from oarlock.library.serving.connection import Acceptor, Connection, Pending
 from oarlock.library.serving.frontend import Frontend
 from oarlock.library.serving.replies import AwaitedReply, Ticket
@@ -91,7 +92,7 @@ class Service(Acceptor):
     def __init__(self, frontend: Frontend) -> None:
         super().__init__(frontend)
         self._machine, self._reads, self._queries = frontend.machine, frontend.reads, frontend.waits.queries
-        self._loop = asyncio.get_running_loop()
+        self._loop, self._meter_clock = asyncio.get_running_loop(), frontend.meter.clock
 
     @property
     def _router(self) -> Routing | None:
@@ -144,6 +145,8 @@ class Service(Acceptor):
     def _start_command(self, pending: Pending, request: Submit, timeout: float) -> None:
         self.frontend.admission.check_size(request.call)
         call, connection = decode_command(request.call), pending.connection
+        if self.forwards:  # Otherwise, the member that has the caller counts it.
+            pending.method, pending.began = call.name, self._meter_clock()
         if call.name == OPEN:
             return pending.finish_with(partial(self._open_session, connection, call, request, timeout))
         ticket = Ticket(
@@ -178,6 +181,8 @@ class Service(Acceptor):
 
     def _start_query(self, pending: Pending, request: Query, timeout: float) -> None:
         connection = pending.connection
+        if self.forwards:
+            pending.method, pending.began = name_in(request.call), self._meter_clock()
         if (router := self._router) is not None and not router.is_local:
             return pending.finish_with(partial(self._route_query, router, connection, request, timeout))
         read = self._prepare_read(connection, request, timeout)

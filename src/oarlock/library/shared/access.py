@@ -371,7 +371,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
     def __init__(self, machine: MachineAdapter, assembly: Assembly) -> None:
         if assembly.data_dir is None:
             raise UsageError("a shared Replica needs a data_dir, in which the processes find its member")
-        self._directory = assembly.data_dir
+        self.name, self._directory = assembly.origin.name, assembly.data_dir
         greeting = Hello.of(
             TypeReference.of(machine.backend.machine), assembly, code_of(source_files(machine))
         )

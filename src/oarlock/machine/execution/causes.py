@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import cache
 from traceback import walk_tb
 
 from oarlock.errors import OarlockError, UsageError, WrongVersion
+from oarlock.machine.analysis.contents import Program
 from oarlock.machine.backends.entries import Failed, Fault
 from oarlock.machine.built_in.sessions import FAILED, Outcome
 from oarlock.machine.error_texts import command_failure
@@ -15,6 +17,12 @@ from oarlock.machine.values.calls import Call
 
 _TEXT_MAX, _CAUSE_BYTES_MAX = 1 << 16, 1 << 18
 _FRAMES_MAX = 4
+_NOTED_FRAMES_MAX = 12
+FRAMES = "__oarlock_frames__"
+"""The attribute in which a `CommandFailed` keeps the `frames_note` of a cause that has lost its traceback.
+
+The cause cannot have the note itself, because the application may raise it again, or keep it in its state.
+"""
 _RECENT_MAX, _RECENT_BYTES_MAX = 10_000, 16 << 20
 """How many exceptions of sessions are kept for retries. Sessions store only their messages."""
 
@@ -22,17 +30,26 @@ _RECENT_MAX, _RECENT_BYTES_MAX = 10_000, 16 << 20
 class Causes:
     """Turns exceptions into data and back.
 
+    Args:
+        machines: The state machine and its parts.
+
     Attributes:
         encode, decode: Convert an exception. A member uses the format of its client protocol.
+        is_of_program: Returns whether a module belongs to the application.
+        own_name: Returns what a note calls this member.
+        leader_name: Returns what a note calls the leader of a term.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, machines: Iterable[object]) -> None:
+        self.is_of_program = cache(Program(base for each in machines for base in type(each).__mro__).has)
+        self.own_name: Callable[[], str] = lambda: "the member"
+        self.leader_name: Callable[[int], str] = lambda term: f"the leader of term {term}"
         self.encode: Callable[[BaseException, bool], bytes] = lambda error, is_brief: b""
         self.decode: Callable[[bytes], BaseException | None] = lambda data: None
         self._originals: dict[Failed, deque[BaseException]] = {}
         """The exceptions of this leader's latest batch, which its own callers get with their tracebacks."""
         self._recent: dict[tuple[int, int], tuple[bytes, str]] = {}
-        """The latest exceptions and their places, by session and serial number. This is no state."""
+        """The latest exceptions and their notes, by session and serial number. This is no state."""
         self._recent_bytes = 0
 
     def forget(self) -> None:
@@ -43,6 +60,35 @@ class Causes:
         failed = Failed(Fault.RAISED, text, self.as_data(error), _place_of(error))
         self._originals.setdefault(failed, deque()).append(error)
         return failed
+
+    def frames_note(self, error: BaseException) -> str:
+        """Return the application's frames in a traceback, for a caller in another process; "" for none.
+
+        The note has neither variables nor source code.
+        """
+        lines = [
+            f'  File "{frame.f_code.co_filename}", line {line}, in {frame.f_code.co_qualname}'
+            for frame, line in walk_tb(error.__traceback__)
+            if self.is_of_program(str(frame.f_globals.get("__name__")))
+        ]
+        if len(lines) > _NOTED_FRAMES_MAX:
+            lines[_NOTED_FRAMES_MAX // 2 : -_NOTED_FRAMES_MAX // 2] = ["  …"]
+        heading = f"It was raised on {self.own_name()} (most recent call last):"
+        return "\n".join([heading, *lines]) if lines else ""
+
+    def keep_frames(self, failure: BaseException) -> None:
+        """Save the note for the cause of a failed command, before its traceback is dropped."""
+        if failure.__cause__ is not None and (note := self.frames_note(failure.__cause__)):
+            setattr(failure, FRAMES, note)
+
+    def place_note(self, failed: Failed, term: int) -> str:
+        """Return the note for a failure that the leader of a term has logged, or ""."""
+        if not failed.place:
+            return ""
+        return (
+            f"It was raised on {self.leader_name(term)}, in {failed.place}. Unless a `raise` statement of "
+            "the application raised it, that member's log has the traceback."
+        )
 
     def as_data(self, error: BaseException, *, is_brief: bool = False) -> bytes:
         """Encode an exception, or return b"" if that fails, or if it is too large.
@@ -55,15 +101,14 @@ class Causes:
             cause = self.encode(error, is_brief)
         return cause if len(cause) <= _CAUSE_BYTES_MAX else b""
 
-    def keep_for_retries(self, call: Call, cause: bytes, place: str = "") -> None:
+    def keep_for_retries(self, call: Call, cause: bytes, note: str) -> None:
         """Remember the exception of a session's command, whose caller may have stopped waiting for it."""
         if not cause or (call.session, call.serial) in self._recent:
             return
-        self._recent[call.session, call.serial] = cause, place
-        self._recent_bytes += len(cause)
+        self._recent[call.session, call.serial] = cause, note
+        self._recent_bytes += len(cause) + len(note)
         while len(self._recent) > _RECENT_MAX or self._recent_bytes > _RECENT_BYTES_MAX:
-            oldest, _ = self._recent.pop(next(iter(self._recent)))
-            self._recent_bytes -= len(oldest)
+            self._recent_bytes -= sum(map(len, self._recent.pop(next(iter(self._recent)))))
 
     def error_for_retry(self, call: Call, outcome: Outcome) -> OarlockError:
         """Return the exception of a cached outcome, with its cause if this member still has that."""
@@ -72,7 +117,7 @@ class Causes:
             self._add_cause(error, *kept)
         return error
 
-    def error_of(self, failed: Failed, *, has_caller: bool) -> OarlockError:
+    def error_of(self, failed: Failed, term: int, *, has_caller: bool) -> OarlockError:
         """Return the exception for the caller of a logged failure."""
         if failed.fault is Fault.WRONG_RESULT:
             return UsageError(failed.text)
@@ -82,14 +127,14 @@ class Causes:
         if originals := self._originals.get(failed):
             failure.__cause__ = originals.popleft()
         elif has_caller and failed.cause:
-            self._add_cause(failure, failed.cause, failed.place)
+            self._add_cause(failure, failed.cause, self.place_note(failed, term))
         return failure
 
-    def _add_cause(self, failure: OarlockError, data: bytes, place: str) -> None:
+    def _add_cause(self, failure: OarlockError, data: bytes, note: str) -> None:
         with suppress(Exception):
             failure.__cause__ = cause = self.decode(data)
-            if cause is not None and place:
-                cause.add_note(f"It was raised on the leader, in {place}.")
+            if cause is not None and note:
+                cause.add_note(note)
 
 
 def text_of(error: BaseException) -> str:

@@ -99,7 +99,7 @@ class OnLeader:
         if entry.subject is Subject.COMMAND:
             return self._apply_command(entry, call, command)
         if entry.failed is not None:
-            raise adapter.causes.error_of(entry.failed, has_caller=False)
+            raise adapter.causes.error_of(entry.failed, command.term, has_caller=False)
         # The members of an earlier build stay current, and forward their calls.
         if entry.subject is Subject.UPGRADES and dispatcher.may_execute(command.index):
             adapter.check_version(number_in(call), command.index)
@@ -124,11 +124,14 @@ class OnLeader:
         adapter.fingerprints.add(command.index, name, None)
         called = (call.original or checksum_of(call)) if call.session else 0
         if entry.failed is not None:
-            error = adapter.causes.error_of(entry.failed, has_caller=command.request is not None)
+            error = adapter.causes.error_of(
+                entry.failed, command.term, has_caller=command.request is not None
+            )
             kind = FAILED if entry.failed.fault is Fault.RAISED else WRONG_RESULT
             adapter.sessions.settle(call, Outcome.of_error(kind, error, called))
             if call.session:
-                adapter.causes.keep_for_retries(call, entry.failed.cause, entry.failed.place)
+                note = adapter.causes.place_note(entry.failed, command.term)
+                adapter.causes.keep_for_retries(call, entry.failed.cause, note)
             try:
                 raise error
             finally:

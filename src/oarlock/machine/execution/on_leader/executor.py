@@ -251,6 +251,8 @@ class Executor:
             text = f"this call of {call.name} was undone, because {error}"
             return Failed(Fault.WRONG_VERSION, text), _FAILURE
         except BaseException as error:  # Even `sys.exit` only fails this call.
+            if not self.should_stop:  # Otherwise, this member has interrupted the command.
+                adapter.on_undone(self.running, error)
             return adapter.causes.describe(error), _FAILURE
 
     # ---- A command that takes too long, as another thread sees it
