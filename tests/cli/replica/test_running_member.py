@@ -34,7 +34,7 @@ async def test_a_dead_host_is_found_and_removed(
 
     async with Client(f"127.0.0.1:{monitor}", timeout=PATIENCE) as client:
         with pytest.raises(
-            RpcError, match="^FAILED_PRECONDITION: .* `oarlock replica status DATA_DIR` lists"
+            RpcError, match=r"^FAILED_PRECONDITION: .* `oarlock replica status DATA_DIR` lists"
         ):
             await client.members()
 
