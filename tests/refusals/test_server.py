@@ -132,6 +132,7 @@ async def request_size(cluster: Cluster) -> Provoke:
         cluster.everywhere("KV/Put", put().request_put, "request is too large"),
         cluster.everywhere("KV/Put", put(2 * LARGE).request_put, "larger than"),
         cluster.in_json("kv/put", {"key": "YQ==", "value": "x" * LARGE}, b"request is too large"),
+        cluster.in_json("kv/put", {"key": "YQ==", "value": "x" * 4 * LARGE}, b"too large: the limit is"),
     )
 
 

@@ -166,6 +166,21 @@ def test_connection_closes_after_a_refused_request() -> None:
     assert one.seen == []
 
 
+@pytest.mark.parametrize("ending", ["body", "timeout", "shutdown"])
+def test_a_body_that_is_too_large_is_discarded_so_that_its_sender_can_read_the_refusal(ending: str) -> None:
+    one = Client(Limits(max_http_body=1000))
+    assert one.send(post(b"", b"Content-Length: 5000") + bytes(2000)).endswith(b"limit is 1,000 bytes\n")
+    one.server.tick(0.0)
+    assert (one.send(bytes(2999)), one.server.held, one.server.closed) == (b"", 0, False)
+    if ending == "body":
+        one.send(b"x" + GET)
+    elif ending == "timeout":
+        one.server.tick(Limits().request_timeout + 1)
+    else:
+        one.server.shutdown()
+    assert (one.server.closed, one.seen) == (True, [])
+
+
 def test_an_endless_chunked_body_is_refused_at_the_limit() -> None:
     one = Client(Limits(max_http_body=100_000))
     answer = one.send(post(b"", b"Transfer-Encoding: chunked"))

@@ -169,10 +169,8 @@ async def test_an_answer_that_is_too_large_for_memory_is_refused(
         )
     request = rpc_pb2.RangeRequest(key=b"a", range_end=b"c", sort_target="VALUE").SerializeToString()
     code, text = await refusal(channel, "KV/Range", request)
-    assert (code, text) == (
-        StatusCode.RESOURCE_EXHAUSTED,
-        "etcdserver: the answer is too large: ask for less at a time",
-    )
+    assert code == StatusCode.RESOURCE_EXHAUSTED
+    assert text.startswith("etcdserver: the answer is too large: ask for less at a time. The limit is 2 GiB")
 
 
 async def test_headers_are_never_shared_between_threads(

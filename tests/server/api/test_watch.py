@@ -207,7 +207,8 @@ async def test_the_memory_for_the_watches_of_all_clients_is_limited(
         create = rpc_pb2.WatchCreateRequest(key=b"k")
         await second.send(rpc_pb2.WatchRequest(create_request=create).SerializeToString())
         refused = await next_response(second)
-        assert (refused.canceled, refused.cancel_reason) == (True, "too many watches on this member")
+        assert refused.canceled
+        assert refused.cancel_reason == "too many watches on this member: the limit is 256 MiB of memory"
         cancel = rpc_pb2.WatchCancelRequest(watch_id=1)
         await first.send(rpc_pb2.WatchRequest(cancel_request=cancel).SerializeToString())
         assert (await next_response(first)).canceled

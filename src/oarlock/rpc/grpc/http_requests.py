@@ -10,9 +10,9 @@ from oarlock.rpc.http2.connection import Connection
 from oarlock.rpc.http2.errors import ErrorCode
 from oarlock.rpc.http2.exchange import Exchange, Headers
 from oarlock.rpc.http2.hpack import HeaderBlock, encode_stateless
+from oarlock.rpc.http2.http1_request import body_too_large
 from oarlock.rpc.http2.stream import Stream
 
-_TOO_LARGE: Final = b"the request body is too large\n"
 _CONTINUE: Final = encode_stateless([(b":status", b"100")])
 _HOP_BY_HOP: Final = frozenset(("connection", "transfer-encoding", "keep-alive"))
 
@@ -30,7 +30,7 @@ class PlainHttpStream(Stream):
         if expected not in (b"", b"100-continue"):
             self._make_exchange(b"").respond(417, (), b"only 100-continue is supported in an Expect header\n")
         elif (block.content_length or 0) > connection.limits.max_http_body:
-            self._make_exchange(b"").respond(413, (), _TOO_LARGE)
+            self._refuse_size()
         elif expected:
             self.send_headers(_CONTINUE)
 
@@ -47,11 +47,15 @@ class PlainHttpStream(Stream):
             self._size += len(data)
             self.connection.buffered(len(data))
         if self._size > self.connection.limits.max_http_body:
-            self._make_exchange(b"").respond(413, (), _TOO_LARGE)
+            self._refuse_size()
         elif end:
             exchange = self._make_exchange(b"".join(self._body))
             route: Route = self._block.memo
             route.handler(exchange)
+
+    def _refuse_size(self) -> None:
+        text = body_too_large(self.connection.limits.max_http_body)
+        self._make_exchange(b"").respond(413, (), f"{text}\n".encode())
 
     def _make_exchange(self, body: bytes) -> Exchange:
         self._release()

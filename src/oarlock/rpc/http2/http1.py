@@ -16,7 +16,13 @@ from http import HTTPStatus
 from typing import Final
 
 from oarlock.rpc.http2.exchange import Exchange, Handler, Headers, noop
-from oarlock.rpc.http2.http1_request import BadRequest, ChunkedBodyReader, RequestHead, looks_like_a_request
+from oarlock.rpc.http2.http1_request import (
+    BadRequest,
+    ChunkedBodyReader,
+    RequestHead,
+    body_too_large,
+    looks_like_a_request,
+)
 from oarlock.rpc.http2.limits import Limits
 
 _MAX_PIPELINED: Final = 64
@@ -66,13 +72,18 @@ class Http1Connection:
         """The callback that receives all input after a protocol upgrade."""
         self._last = False
         """Whether the connection has stopped accepting requests."""
+        self._unwanted = 0
+        """How many bytes of a refused body are still to be discarded, within `Limits.request_timeout`.
+
+        Most clients read the response only once they have sent the body, and would miss it after a close."""
         self._advancing = False
         self._since: float | None = None
         """When the server started waiting for the client; None until the next tick."""
 
     @property
     def closed(self) -> bool:
-        return self._last and self._exchange is None and not self.output.queued and not self.output.paused
+        is_over = self._last and self._exchange is None and self._unwanted <= 0
+        return is_over and not self.output.queued and not self.output.paused
 
     @property
     def held(self) -> int:
@@ -88,6 +99,7 @@ class Http1Connection:
             self._since = None
             return self._receive(data)
         if self._last and self._exchange is None:
+            self._unwanted -= len(data)
             return
         if not self._buffer and self._head is None:
             self._since = None
@@ -149,7 +161,9 @@ class Http1Connection:
         if head.length is None:
             self._chunks = ChunkedBodyReader(self._limits.max_http_body, limit)
         elif head.length > self._limits.max_http_body:
-            raise BadRequest(413, "the request body is too large")
+            self._unwanted = 0 if head.expects_continue else head.length - len(buffer)
+            buffer.clear()
+            raise BadRequest(413, body_too_large(self._limits.max_http_body))
         self._since = None
         return head
 
@@ -229,7 +243,7 @@ class Http1Connection:
 
     def shutdown(self) -> None:
         """Accept no more requests. `closed` becomes true after the current response."""
-        self._last = True
+        self._last, self._unwanted = True, 0
         if self._switched_idle:
             self.abort()
 
@@ -241,7 +255,7 @@ class Http1Connection:
         """End the current exchange after the connection is lost. Idempotent."""
         exchange, self._exchange = self._exchange, None
         self._receive = None
-        self._last = True
+        self._last, self._unwanted = True, 0
         self._buffer.clear()
         self.output.close()
         if exchange is not None:

@@ -23,6 +23,11 @@ _MAX_CHUNK_LINE: Final = 256
 """Maximum length of a chunk-size line, in bytes. Chunk extensions are ignored, as the RFC requires."""
 
 
+def body_too_large(limit: int) -> str:
+    """Return the text of a response with the status 413."""
+    return f"the request body is too large: the limit is {limit:,} bytes"
+
+
 class BadRequest(Exception):
     """An invalid HTTP/1.1 request. The server responds with an error status and closes the connection."""
 
@@ -125,7 +130,7 @@ class ChunkedBodyReader:
             raise BadRequest(400, "malformed chunk")
         size = int(line[1], 16)
         if self._cost + size > self._max_body:
-            raise BadRequest(413, "the request body is too large")
+            raise BadRequest(413, body_too_large(self._max_body))
         begin = line_end + 2
         if not size:
             self._trailing = True

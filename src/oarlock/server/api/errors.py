@@ -15,6 +15,7 @@ from oarlock.rpc.grpc import RpcError, StatusCode
 from oarlock.server.kv import errors as kv
 from oarlock.server.kv.apply.txn_validation import DEPTH_MAX
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
+from oarlock.server.kv.reads import RESPONSE_BYTES_MAX
 from oarlock.server.kv.scan import TooManyKeys
 
 _log = logging.getLogger("oarlock.etcd")
@@ -36,7 +37,12 @@ LOST_WITH_LEADER = (
     StatusCode.UNAVAILABLE,
     "etcdserver: request timed out, possibly due to previous leader failure",
 )
-RESPONSE_TOO_LARGE = (_EXHAUSTED, "etcdserver: the answer is too large: ask for less at a time")
+RESPONSE_TOO_LARGE = (
+    _EXHAUSTED,
+    "etcdserver: the answer is too large: ask for less at a time. The limit is 2 GiB, or "
+    f"{RESPONSE_BYTES_MAX >> 20} MiB if the member has to hold the whole answer in memory, and half of that "
+    "for a sorted range with a limit",
+)
 """etcd has no error for an oversized response: it sends responses of up to 2 GiB, or runs out of memory."""
 CORRUPT = (StatusCode.DATA_LOSS, "etcdserver: corrupt cluster")
 LEASE_TTL_TOO_LARGE = (StatusCode.OUT_OF_RANGE, "etcdserver: too large lease TTL")

@@ -26,11 +26,11 @@ EMPTY_RANGE = "mvcc: watcher range is empty"
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 """etcd's cancel reasons."""
 
-TOO_MANY = "too many watches on this member"
 """A watch cancellation reason that etcd does not have."""
 
 WATCHES_BYTES_MAX = 256 << 20
 """Memory limit for the watches of all clients: about 200,000 watches with typical keys."""
+TOO_MANY = f"too many watches on this member: the limit is {WATCHES_BYTES_MAX >> 20} MiB of memory"
 _WATCH_BYTES = 1024
 """Memory that a watch takes in addition to its keys."""
 

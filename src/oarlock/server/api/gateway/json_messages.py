@@ -141,6 +141,10 @@ def _refused(text: str) -> RpcError:
     return RpcError(StatusCode.INVALID_ARGUMENT, text)
 
 
+def _too_many_values() -> RpcError:
+    return _refused(f"too many values in the request: the limit is {_VALUES_MAX:,}")
+
+
 def _unexpected(rest: str, where: str) -> RpcError:
     """The error for an unexpected character, worded as in Go."""
     shown = "\\'" if rest[0] == "'" else rest[0]
@@ -166,14 +170,14 @@ def values(body: bytes) -> Iterator[Any]:
         RpcError: INVALID_ARGUMENT, the next value is malformed.
     """
     if sum(map(body.count, (b",", b"[", b"{"))) > _VALUES_MAX:
-        raise _refused("too many values in the request")
+        raise _too_many_values()
     text = body.decode(json.detect_encoding(body), "replace")  # files may begin with a byte-order mark
     position = _skip_space(text, 0)
     found = 0
     while position < len(text):
         found += _MESSAGE_VALUES
         if found > _VALUES_MAX:
-            raise _refused("too many values in the request")
+            raise _too_many_values()
         try:
             value, position = _scan(text, position)
         except json.JSONDecodeError as error:
