@@ -1,0 +1,48 @@
+"""Refuses the arguments of a command that is far too large, before they are checked or converted.
+
+Checking a record takes ten to a hundred times as long as writing it. In a member's own process, that time
+blocks the member, which can cost it the leadership. The exact size is only known after the check, so
+`Admission` decides about all commands that are nearer to the limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from operator import attrgetter
+from typing import Any
+
+from msgspec.msgpack import Encoder
+
+from oarlock.errors import UsageError
+from oarlock.machine.encoding.bounded_encoding import encode_within
+
+_SLACK = 2
+"""How many times larger than its encoding an argument may be, as when conversions drop a part of it."""
+_encode_roughly = Encoder(enc_hook=attrgetter("__dict__")).encode
+"""Runs none of Pydantic's code, and so adds next to nothing to a small call."""
+
+
+def check_arguments(qualname: str, args: tuple[Any, ...], bytes_max: int) -> None:
+    """Raise `UsageError` if the arguments of a command are far beyond a limit in bytes."""
+    bound = _SLACK * bytes_max
+    try:
+        if len(_encode_roughly(args)) <= bound or encode_within(args, bound) is not None:
+            return
+    except MemoryError:
+        raise
+    except Exception:  # The gate knows more types, and has better errors for the others.
+        return
+    raise _too_large(qualname, bytes_max)
+
+
+def check_json_arguments(qualname: str, texts: Iterable[bytes], bytes_max: int) -> None:
+    """Like `check_arguments`, for arguments in JSON."""
+    if sum(map(len, texts)) > _SLACK * bytes_max:
+        raise _too_large(qualname, bytes_max)
+
+
+def _too_large(qualname: str, bytes_max: int) -> UsageError:
+    return UsageError(
+        f"{qualname}: the arguments have more than {_SLACK * bytes_max} bytes; the limit is {bytes_max} "
+        "for one command, so split it"
+    )
