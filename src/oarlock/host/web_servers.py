@@ -51,6 +51,12 @@ def _is_server_stopping() -> bool:
     )
 
 
+def is_booting_worker() -> bool:
+    """Return whether this is the main thread of a worker of gunicorn that is loading its application."""
+    is_booting = not getattr(_server_of("gunicorn"), "booted", True)
+    return is_booting and threading.current_thread() is threading.main_thread()
+
+
 def exit_if_worker_stops() -> None:
     """End a worker of gunicorn that was told to stop. An error in its boot would end the whole server."""
     if _is_worker_stopping() and threading.current_thread() is threading.main_thread():
