@@ -18,6 +18,7 @@ from oarlock.machine.built_in.extensions import BEGIN_EPOCH, ENABLE, LOCKS, Exte
 from oarlock.machine.built_in.sessions import MANAGEMENT, checksum_of
 from oarlock.machine.declare import StateMachine, commands_of, level_of, queries_of, upgrades_of
 from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.evolution.implied_queries import is_implied
 from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.evolution.other_versions import OtherVersions
 from oarlock.machine.levels import RELEASES
@@ -76,6 +77,7 @@ class CommandTable:
         self.other_versions = OtherVersions()
         self.refused: dict[str, str] = {}
         self._unusable: dict[str, str] = {}
+        self._implied: set[str] = set()
         self._levels: dict[str, int] = {}
         """The feature levels that commands need, by their names."""
         # compat-data: 0.5, in which these were no parts, so that their upgrades did not run
@@ -100,6 +102,8 @@ class CommandTable:
         check_version(declared_by(kind).version, f"the version of the part {kind.__name__}", highest)
         for function in queries_of(kind):
             self.queries[prefix + function.__name__] = spec_of(function, machine, current=True)
+            if is_implied(function):
+                self._implied.add(prefix + function.__name__)
         for name, function in commands_of(kind).items():
             target = BoundCommand(
                 prefix + name, MethodType(function, machine), spec_of(function, machine, current=True)
@@ -129,7 +133,8 @@ class CommandTable:
 
     def describe(self) -> ClassSchema:
         """Return the types of the commands and queries, without those of the state."""
-        specs = {name: each.spec for name, each in self.by_name.items()} | self.queries
+        specs = {name: each.spec for name, each in self.by_name.items()}
+        specs |= {name: each for name, each in self.queries.items() if name not in self._implied}
         specs = {name: each for name, each in specs.items() if not name.startswith(BUILT_IN)}
         return ClassSchema(
             parameters={name: each.parameter_types for name, each in specs.items()},

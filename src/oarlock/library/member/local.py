@@ -42,6 +42,7 @@ from oarlock.library.changes import StateChange
 from oarlock.library.connections import setup_problem
 from oarlock.library.consistency.watchdog import Watchdog
 from oarlock.library.in_thread import in_thread
+from oarlock.library.member.admin_requests import member_requests
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.components import Components
 from oarlock.library.member.failure_log import FailureLog
@@ -57,6 +58,7 @@ from oarlock.library.versions.features import Restored
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.commands import CommandTable
+from oarlock.machine.context import untraced_context
 from oarlock.machine.declare import kind_of
 from oarlock.machine.direct_calls import announce_start
 from oarlock.machine.values.calls import decode_call, prepare_query, run_query
@@ -122,7 +124,7 @@ class LocalAccess(MemberAccess):
             )
         if assembly.backups:
             check_usable_here(str(assembly.backups.location))
-        self._machine = machine
+        self.name, self._machine = assembly.origin.name, machine
         self.commands: CommandTable = machine.commands
         self.methods: Methods = Methods(machine)
         self.frontend: Frontend
@@ -147,7 +149,7 @@ class LocalAccess(MemberAccess):
     async def start(self) -> None:
         if self._starting is not None:
             raise UsageError("a Replica can be started only once: create a new one, with a new state machine")
-        self._starting = starting = running_loop().create_task(self._start())
+        self._starting = starting = running_loop().create_task(self._start(), context=untraced_context())
         try:
             await starting
         except asyncio.CancelledError:
@@ -174,8 +176,7 @@ class LocalAccess(MemberAccess):
                     raise
                 self._machine.reset()  # It has loaded a snapshot of the data that is now quarantined.
                 runtime = await self._open(parts)
-            failures = FailureLog(self._machine, lambda: self._components.machine.replay.last)
-            self._machine.on_failure = failures.note
+            FailureLog(self._machine, lambda: self._components.machine.replay.last).attach()
             runtime.startup.require(Step.OPEN, lambda: self._runtime is not None)
             components = self._components
             await components.start(
@@ -429,10 +430,11 @@ class LocalAccess(MemberAccess):
         if not self._components.machine.tracker.has_own_state:
             raise with_code(Busy("this member stands by: ask one with the build in force"), "other_build")
 
-    def _admin_handlers(self) -> dict[str, Callable[[], Awaitable[Any]]]:
+    def _admin_handlers(self) -> dict[str, Callable[..., Awaitable[Any]]]:
         """Return the handlers of the admin requests from the command line."""
         seconds = self._assembly.limits.request_timeout
         return {
+            **member_requests(self, seconds),
             "snapshot": partial(self.snapshot, None, WRITE_SECONDS),
             "salvage": self._salvage,
             "incomplete": self._write_incomplete,
