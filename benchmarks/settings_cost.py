@@ -17,10 +17,13 @@ from harness import interleaving, members, shop
 from harness.interleaving import Load
 from harness.report import run_benchmark, warn_if_unoptimized
 
+CALLS = [shop.READ, shop.ORDER]
+
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--callers", nargs="+", type=int, default=[1, 32], help="default: 1 32")
+    parser.add_argument("--calls", nargs="+", choices=CALLS, default=CALLS, help="default: both")
     parser.add_argument("--state", choices=shop.SHOPS, default="SQLite", help="default: SQLite")
     members.add_arguments(parser, ["plain", "secret", "shared", "blocking", "shared+blocking"])
     interleaving.add_arguments(parser)
@@ -30,7 +33,7 @@ def main() -> None:
     warn_if_unoptimized()
     loads = {
         f"{call}s, {callers} caller{'s' * (callers > 1)}": Load(callers, call, at_leader=False)
-        for call in (shop.READ, shop.ORDER)
+        for call in options.calls
         for callers in options.callers
     }
     systems, pairs = {}, [(name, options.settings[0]) for name in options.settings[1:]]
