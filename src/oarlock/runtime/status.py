@@ -240,6 +240,8 @@ class BuildStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Why different code may execute an entry, although this member has a build; otherwise ""."""
     refused: str = ""
     """Why the build of a running member cannot come into force, and what to do; otherwise ""."""
+    difference: str = ""
+    """The commands or settings in which this member's automatic build differs from the one in force."""
 
 
 class BackupStatus(msgspec.Struct, frozen=True, kw_only=True):
