@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from os.path import abspath, normpath
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 import msgspec
 
@@ -20,6 +20,7 @@ from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, MemberAccess
 from oarlock.library.applied_commands import AppliedCommands
 from oarlock.library.backup.places import is_url, resolved
 from oarlock.library.backup.settings import Backups
+from oarlock.library.builds.identity import default_build
 from oarlock.library.consistency.randomness_in_commands import refuse_randomness
 from oarlock.library.events import ClusterChanges
 from oarlock.library.handle import ClusterHandle, check_unused, mark_used
@@ -37,6 +38,7 @@ from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, StateMachine
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend
+from oarlock.machine.built_in.tenure import AUTOMATIC
 from oarlock.machine.byte_commands import is_machine, stand_in
 from oarlock.monitoring.health import Health
 from oarlock.raft import Config
@@ -151,9 +153,11 @@ class Replica(ClusterHandle[M]):
             to state machines that have snapshots: derived ones, or those of `snapshot` and `restore`.
         backups: Where and how often the cluster writes backups, and whether it restores the newest one after
             the loss of all its data.
-        build: Identifies this program's code, such as its Git commit. Only one build then executes each
-            command: a member with another build forwards its calls, until a majority has that build and
-            it has loaded and migrated the state. The class needs snapshots.
+        build: Identifies this program's code. Only one build executes each command: a member with another
+            build forwards its calls, until a majority has that build and it has loaded and migrated the
+            state. By default, a class of objects gets a build from its commands, types and settings. A name,
+            such as the Git commit, also covers libraries and files, and needs a class with snapshots. With
+            False, all members execute, and an edit needs a declared version.
         auto_upgrade: Whether the cluster switches to a new `version` of the state machine together with the
             build or, without builds, as soon as all members have it. If any member sets
             ``auto_upgrade=False``, the version only changes when you call `upgrade`. Until that call, you can
@@ -216,7 +220,7 @@ class Replica(ClusterHandle[M]):
         add_self: bool = False,
         max_voters: int | None = None,
         bootstrap_expect: int | None = None,
-        build: str | None = None,
+        build: str | Literal[False] | None = None,
         backups: Backups | None = None,
         unsafe_skip_peer_authentication: bool = False,
     ) -> None:
@@ -270,10 +274,11 @@ class Replica(ClusterHandle[M]):
             skip_bootstrap_check=unsafe_skip_bootstrap_check,
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,
-            build=_checked_build(build),
+            build=_checked_build(build, self._adapter),
             backups=_checked_backups(backups, data_dir),
             serving=ServeSettings.of(serve, origin.peer_url, tls, serve_tls, token_file, admin_token_file),
         )
+        self._has_build = bool(assembly.build)
         if not unsafe_skip_peer_authentication:
             assembly.require_peer_authentication()
         super().__init__(self._create_access(assembly, shared), machine, request_timeout)
@@ -328,7 +333,7 @@ class Replica(ClusterHandle[M]):
 
         A leader first stops its job and transfers its leadership, so that the cluster need not wait for an
         election. The member then writes a snapshot, so that a restart with new code does not have to replay
-        old commands. With a `build`, the last member that has the state first hands it over.
+        old commands. With a build, the last member that has the state first hands it over.
 
         With ``shared=True``, only the last process that uses the member stops it, and waits for that.
         """
@@ -540,16 +545,20 @@ def _core_config(
     )
 
 
-def _checked_build(build: object) -> str:
+def _checked_build(build: object, adapter: MachineAdapter) -> str:
     if build is None:
+        return default_build(adapter)
+    if build is False:
         return ""
     # A build that was read from a file or from a command ends with a line break.
     name = build.strip() if isinstance(build, str) else ""
     if not (0 < len(name) <= _BUILD_CHARACTERS_MAX and name.isprintable()):
         raise UsageError(
             f"build must be a string of 1 to {_BUILD_CHARACTERS_MAX} printable characters that identifies "
-            f"the code, such as a Git commit, not {build!r:.100}"
+            f"the code, such as a Git commit, or False, not {build!r:.100}"
         )
+    if name == AUTOMATIC:
+        raise UsageError(f"the name {name!r} is reserved: leave build out, and a class of objects gets that")
     return name
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from oarlock.host.lookups import HANGS
+from oarlock.machine.built_in.tenure import AUTOMATIC
 from oarlock.monitoring.cluster_view import ClusterView, would_campaign
 from oarlock.monitoring.findings import Finding as Finding
 from oarlock.monitoring.findings import Severity as Severity
@@ -387,7 +388,10 @@ def _builds(view: ClusterView) -> Iterator[Finding]:
         return
     for why in dict.fromkeys(each.unprotected for each in builds if each.unprotected):
         advice = "correct that before you deploy an edited command"
-        yield warning(f"build= does not protect this cluster: {why}", advice)
+        if any(each.own not in ("", AUTOMATIC) for each in builds):
+            yield warning(f"build= does not protect this cluster: {why}", advice)
+        else:
+            yield info(f"all members execute the commands: {why}", advice)
     build = max(builds, key=lambda each: len(each.members))
     if all(each.outage for each in builds):
         yield critical("no member executes commands", build.outage)
@@ -398,6 +402,8 @@ def _builds(view: ClusterView) -> Iterator[Finding]:
         yield warning(f"no running member has the build {build.in_force!r}, which is in force", advice)
     elif others := [name for name, each in build.members.items() if build.in_force not in ("", each)]:
         text = f"the build {build.in_force!r} is in force, and these members stand by: {', '.join(others)}"
+        if differences := "; ".join(sorted({each.difference for each in builds} - {""})):
+            text += f". Their code differs in {differences}"
         yield info(text, "complete the deployment, or roll it back")
 
 

@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from oarlock.errors import RequestError, Stopped
 from oarlock.host.concurrency.background import allow_at_exit, hold
@@ -91,7 +91,7 @@ class Replica(ClusterHandle[M]):
         add_self: bool = False,
         max_voters: int | None = None,
         bootstrap_expect: int | None = None,
-        build: str | None = None,
+        build: str | Literal[False] | None = None,
         backups: Backups | None = None,
         unsafe_skip_peer_authentication: bool = False,
     ) -> None:
@@ -131,7 +131,7 @@ class Replica(ClusterHandle[M]):
             bootstrap_expect=bootstrap_expect,
         )
         super().__init__(self._replica)
-        if build is not None:
+        if self._replica._has_build:
             allow_at_exit(STOP_SECONDS)  # Without its last snapshot, this build would have to run once more.
         self._shared = shared
         self._process = os.getpid()

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from oarlock.cli.flags import command
+from oarlock.cli.replica.build_options import build_argument, build_options
 from oarlock.cli.replica.cluster import DIRECTORY, FILE, skip_authentication_option
 from oarlock.errors import IncompatibleCode
 from oarlock.host.text_files import read_text
@@ -30,7 +31,7 @@ from oarlock.host.text_files import read_text
     help="A file with the secret. Repeat it during a rotation. [OARLOCK_SECRET, the secret itself]",
 )
 @skip_authentication_option
-@click.option("--build", help="The build of MODULE:CLASS, if the other members have one.")
+@build_options
 @click.option("--cluster-token", help="As on the other members.")
 @click.option("--election-timeout", type=float, metavar="SECONDS", help="As on the other members.")
 @click.option("--heartbeat-interval", type=float, metavar="SECONDS", help="As on the other members.")
@@ -53,6 +54,7 @@ def tie_breaker_command(
     from oarlock.ready.tie_breaker import run
 
     secret = [read_text(path) for path in secret_file] or os.environ.get("OARLOCK_SECRET")
+    options["build"] = build_argument(options["build"], no_build=options.pop("no_build"))
     given = {name: value for name, value in options.items() if value not in (None, ())}
     try:
         return run(machine, log_level.upper(), secret=secret, **given)

@@ -1,10 +1,14 @@
-"""Identifies the code behind the name of a build, because a program can be edited and keep its name."""
+"""Identifies the code behind the name of a build, because a program can be edited and keep its name.
+
+A named build is identified by its source files. An automatic one is not, because line endings or a constant
+for each host would then keep members apart for ever, and a comment would start a deployment.
+"""
 
 from __future__ import annotations
 
 import ast
 import sys
-from collections.abc import Container, Iterator
+from collections.abc import Collection, Container, Iterator
 from contextlib import suppress
 from importlib.machinery import PathFinder
 from importlib.util import resolve_name
@@ -13,24 +17,61 @@ from typing import NamedTuple
 from zlib import crc32
 
 from oarlock.library.source_code import code_of, is_program, source_modules
-from oarlock.library.versions.code_identity import Survey
+from oarlock.library.versions.code_identity import Survey, settings_of
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import file_of, globals_of, is_installed, package_of
-from oarlock.machine.built_in.tenure import Build, runs_application
+from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.built_in.tenure import AUTOMATIC, Build, runs_application
+from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.versions import SWITCH
+
+_PYTHON = "the version of Python"
+_NAMES_MAX = 5
 
 
 class BuildIdentity(NamedTuple):
-    """A member's build, with the checksums that `Tenure.commands` lists, by the name of the command."""
+    """A member's build, with the checksums that `Tenure.commands` lists."""
 
     build: Build
     commands: dict[str, int]
+    """By the name of the command."""
+    inputs: dict[str, int]
+    """For an automatic build: what else can change the effect of any command, by its description."""
+    declarations: dict[str, int]
+    """Likewise, for what makes another build, but leaves the effect of an unchanged command as it is."""
+
+    @property
+    def checksums(self) -> tuple[int, ...]:
+        return tuple(sorted([*self.commands.values(), *self.inputs.values(), *self.declarations.values()]))
+
+    def is_unchanged(self, command: str, other: Collection[int]) -> bool:
+        """Whether a command has the same effect in the build with some `checksums`."""
+        return all(each in other for each in (self.commands.get(command), *self.inputs.values()))
+
+    def difference(self, other: Collection[int]) -> str:
+        """Name what an automatic build does not share with the one that has some `checksums`."""
+        commands = {f"the command {name}": each for name, each in self.commands.items() if name != SWITCH}
+        described = self.inputs | commands | {"an upgrade": self.commands[SWITCH]} | self.declarations
+        names = [name for name, each in described.items() if each not in other]
+        if _PYTHON in names:
+            return _PYTHON  # All bytecode differs then.
+        more = f" and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else ""
+        return ", ".join(names[:_NAMES_MAX]) + more or "a command or a setting that this code lacks"
+
+
+def default_build(adapter: MachineAdapter) -> str:
+    """Return the name of the build of a state machine for which the program passes none, or ""."""
+    modules = (type(each).__module__ for each in (adapter.backend.machine, *adapter.parts))
+    has_own_code = any(package_of(each) != "oarlock" for each in modules)
+    return AUTOMATIC if has_own_code and isinstance(adapter.backend, ObjectBackend) else ""
 
 
 def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     """Describe the build of a state machine that is still in its initial state."""
     if not name:
-        return BuildIdentity(Build(""), {})
+        return BuildIdentity(Build(""), {}, {}, {})
+    if name == AUTOMATIC:
+        return _automatic_build(adapter, survey)
     # All commands depend on a method such as `FlaskMachine.create_app`, although none of them names it.
     used = survey.names.union(getattr(type(adapter.backend.machine), "__oarlock_prepares__", ()))
     # Unlike `Code.sources`, this must not change with the release of Oarlock or of Python.
@@ -41,7 +82,29 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
     if adapter.backend.machine is not adapter.machine:  # All commands of a `Machine` run its method `apply`.
         logic = dict.fromkeys(logic, logic["apply"])
     commands = {each: crc32(each.encode(), logic[each]) for each in logic if runs_application(each)}
-    return BuildIdentity(Build(name, sources), commands)
+    return BuildIdentity(Build(name, sources), commands, {}, {})
+
+
+def _automatic_build(adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
+    schema, declared = adapter.schema, adapter.commands.declared
+    commands: dict[str, object] = {
+        name: (logic, schema.parameters.get(name), schema.results.get(name))
+        for name, logic in survey.code.logic.items()
+        if runs_application(name)
+    }
+    commands[SWITCH] = survey.upgrades
+    inputs: dict[str, object] = {_PYTHON: survey.code.python, "a validator": survey.validators}
+    inputs |= {f"the setting {name}": each for name, each in settings_of(adapter)}
+    declarations: dict[str, object] = {
+        "the type of the state": schema.state,
+        "a declaration of the class": (declared.version, schema.retired, sorted(declared.skip)),
+    }
+    identity = BuildIdentity(Build(AUTOMATIC), *map(_checksums_of, (commands, inputs, declarations)))
+    return identity._replace(build=Build(AUTOMATIC, crc32(repr(identity.checksums).encode()) or 1))
+
+
+def _checksums_of(values: dict[str, object]) -> dict[str, int]:
+    return {name: crc32(f"{name} {checksum(each)}".encode()) for name, each in values.items()}
 
 
 class _Import(NamedTuple):

@@ -1,8 +1,9 @@
 """The decisions of a deployment with builds, as pure functions.
 
-Safety rests on the first section alone, which depends only on the log and on the member's own state. The
-others decide from what members have reported, which may be outdated. A wrong decision there costs time, but
-changes no answer.
+Safety rests on the first section, which depends only on the log and on the member's own state. The others
+decide from what members have reported, which may be outdated. A wrong decision there costs time, but changes
+no answer. The exceptions are `must_open` and `first_unclaimed`, with which automatic builds go on where a
+named one would wait.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import msgspec
 
 from oarlock.library.versions.code_rules import is_quorum
 from oarlock.machine.built_in.sessions import MANAGEMENT
-from oarlock.machine.built_in.tenure import Build, Tenure
+from oarlock.machine.built_in.tenure import AUTOMATIC, Build, Tenure
 from oarlock.raft.types import Configuration, NodeId
 
 # ---- What a member may do with the log and with its state
@@ -34,14 +35,17 @@ def may_enter(build: Build, tenure: Tenure, following: Tenure) -> bool:
     return tenure.number > 0 or following.allows(build)
 
 
-def may_inherit(build: Build, tenure: Tenure, checksum: int | None, *, is_recorded: bool) -> bool:
-    """Whether a member may replay a command of other source files, once no running member has those.
+def may_inherit(
+    build: Build, tenure: Tenure, *, is_unchanged: bool, is_recorded: bool, is_unclaimed: bool
+) -> bool:
+    """Whether a member may replay a command of other code with its name, once no snapshot can be had.
 
     Args:
-        checksum: Identifies the member's own code for that command.
+        is_unchanged: Whether the member's own code for that command is the same.
         is_recorded: Whether the member has executed the entry before, so that its replay is verified.
+        is_unclaimed: See `first_unclaimed`.
     """
-    return build.name == tenure.build and (is_recorded or checksum in tenure.commands)
+    return build.name == tenure.build and (is_unchanged or is_recorded or is_unclaimed)
 
 
 def is_tentative(accepted_at: int, stored: int) -> bool:
@@ -144,6 +148,12 @@ class Report(msgspec.Struct, frozen=True):
     is_rehearsing: bool = False
     rehearsed_in: Tenure | None = None
     """The tenure in which the latest successful rehearsal of its build has begun, on any member."""
+    lacks_snapshots: bool = False
+    """Whether its class has no snapshots, or cannot write one of the present state."""
+    executed: int = 0
+    """The last index that it may have answered for, in this run or an earlier one."""
+    files: int = 0
+    """Its `Code.sources`."""
 
     @property
     def identity(self) -> Build:
@@ -199,6 +209,21 @@ def _in_force(reports: Reports, tenure: Tenure) -> Reports:
     return {member: each for member, each in reports.items() if tenure.allows(each.identity)}
 
 
+def _are_automatic(reports: Reports) -> bool:
+    return all(each.build == AUTOMATIC for each in reports.values())
+
+
+def _supporters(build: Build, reports: Reports) -> list[NodeId]:
+    """Return the members that count for the majority with which a build comes into force."""
+    reliable = _reliable(reports)
+    # compat-peer: 0.10, whose members without a build pause an open tenure for any majority with one name
+    if build.is_automatic and not latest_tenure(reports).build and all(e.build for e in reports.values()):
+        # Otherwise, `must_open` would undo the switch.
+        return [each for each in _with_build(reliable, build) if not reliable[each].lacks_snapshots]
+    # The hosts of one build may all have different source files, and then any of them will do.
+    return _with_build(reliable, Build(build.name))
+
+
 def wanted_build(configuration: Configuration, reports: Reports) -> Build | None:
     """Return the build that should be in force, or None if the voters do not agree."""
     reliable, tenure = _reliable(reports), latest_tenure(reports)
@@ -209,15 +234,14 @@ def wanted_build(configuration: Configuration, reports: Reports) -> Build | None
     builds = [*dict.fromkeys(each.identity for each in reliable.values())]
     if len(builds) == 1 and is_quorum(configuration, unfit(reports)):
         return builds[0]  # No other can work, so a deployment that waits for each member's health can go on.
-    # The hosts of one build may all have different source files, and then any of them will do.
-    named = [each for each in builds if has_majority(Build(each.name))]
+    named = [each for each in builds if is_quorum(configuration, _supporters(each, reports))]
     return max(named, key=lambda each: (has_majority(each), tenure.allows(each), each), default=None)
 
 
 def _may_be_wanted(configuration: Configuration, build: Build, reports: Reports) -> bool:
     """Whether the missing reports could explain that a peer wants a build. If not, its view is outdated."""
     reliable, unheard = _reliable(reports), set(configuration.ids).difference(reports)
-    alike = _with_build(reliable, Build(build.name))
+    alike = _supporters(build, reports)
     is_last = len(alike) == len(reliable) and is_quorum(configuration, {*unfit(reports), *unheard})
     return is_last or is_quorum(configuration, {*alike, *unheard})
 
@@ -226,7 +250,7 @@ def successor(configuration: Configuration, tenure: Tenure, reports: Reports) ->
     """Return the build that is due to replace the one in force, if any."""
     own_view, reliable = wanted_build(configuration, reports), _reliable(reports)
     views = [own_view] if own_view else [each.wants for each in reports.values() if each.wants]
-    others = [each for each in views if not tenure.allows(each) and _with_build(reliable, each)]
+    others = [each for each in views if not tenure.names(each) and _with_build(reliable, each)]
     return max((each for each in others if _may_be_wanted(configuration, each, reports)), default=None)
 
 
@@ -248,10 +272,32 @@ def first_tenure(
     if not all(each.build for each in reports.values()):
         return None
     wanted = wanted_build(configuration, reports)
-    is_wanted = wanted is not None and wanted.matches(own.identity)
-    if is_wanted or (is_new and is_quorum(configuration, reports)):
+    if wanted is not None and wanted.matches(own.identity):
         return _tenure_of(own, own.tenure)
-    return None
+    if not (is_new and is_quorum(configuration, reports)):
+        return None
+    if own.identity.is_automatic and wanted is not None:
+        return None  # A member with that build proposes it.
+    tenure = _tenure_of(own, own.tenure)
+    return Tenure(tenure.number) if must_open(configuration, tenure, reports) else tenure
+
+
+def must_open(configuration: Configuration, tenure: Tenure, reports: Reports) -> bool:
+    """Whether all members have to execute, because no automatic build could hand its state over or win."""
+    reliable = _reliable(reports)
+    if tenure.build != AUTOMATIC:
+        return False
+    executors = _in_force(_having(reliable, Condition.CURRENT), tenure)
+    if executors and all(each.lacks_snapshots for each in executors.values()):
+        return True
+    voters = {member: reliable[member] for member in configuration.voters if member in reliable}
+    if len(voters) < len(configuration.voters) or not _are_automatic(voters):
+        return False
+    if any(is_quorum(configuration, _with_build(voters, each.identity)) for each in voters.values()):
+        return False
+    # Every deployment to an even number of voters passes through a tie, in which any host can still be lost.
+    is_tied = 2 * len(_in_force(voters, tenure)) == len(voters)
+    return not is_tied or len({each.files for each in voters.values()}) == 1
 
 
 def _awaits_outcome(build: Build, tenure: Tenure, reports: Reports) -> bool:
@@ -274,7 +320,7 @@ def next_tenure(configuration: Configuration, tenure: Tenure, reports: Reports) 
     if tenure.is_paused and can_go_on:
         return tenure.continued(is_paused=False)
     # Once builds are given up, restarted members send no reports, and would seem to be down.
-    has_builds = tenure.build or any(each.build for each in reports.values())
+    has_builds = tenure.build or any(each.build not in ("", AUTOMATIC) for each in reports.values())
     if has_builds and not tenure.is_paused and not can_go_on and len(staying) < len(reports):
         return tenure.continued(is_paused=True)
     return None
@@ -291,6 +337,8 @@ def proposal(
 ) -> Tenure | None:
     """Return the tenure that a current member proposes after the first one, if any."""
     tenure, is_in_force = own.tenure, own.tenure.allows(own.identity)
+    if must_open(configuration, tenure, reports):
+        return Tenure(tenure.number + 1)
     if _is_candidate(configuration, own, reports):
         is_ready = not own.is_unmigrated or is_rehearsed(tenure, rehearsed_in)
         return _tenure_of(own, tenure) if is_ready else None
@@ -299,7 +347,7 @@ def proposal(
     if (following := next_tenure(configuration, tenure, reports)) is not None:
         return following
     # compat-data: 0.7, whose tenures name no source files
-    lacks_sources = is_in_force and tenure.sources != own.sources
+    lacks_sources = tenure.names(own.identity) and tenure.sources != own.sources
     if lacks_sources and not tenure.is_paused and wanted_build(configuration, reports) == own.identity:
         return _tenure_of(own, tenure)
     return None
@@ -412,13 +460,48 @@ def awaited_tenure(reports: Reports) -> Tenure | None:
     return max(standbys, key=lambda each: each.applied).awaits
 
 
+def _is_state_trapped(reports: Reports) -> bool:
+    """Whether all members execute, but none that has the state can write the snapshot for the others."""
+    holders = _having(reports, Condition.CURRENT).values()
+    is_open = not latest_tenure(reports).build
+    return is_open and bool(holders) and all(each.is_stuck and each.lacks_snapshots for each in holders)
+
+
 def is_heir(configuration: Configuration, own: Report, reports: Reports) -> bool:
-    """Whether a member that stands by tries to replay the commands of other source files with its name."""
-    if own.awaits is None or own.awaits.build != own.build or awaited_tenure(reports) is None:
+    """Whether a member that stands by tries to replay the commands of other code with its name."""
+    if own.awaits is None or own.awaits.build != own.build:
+        return False
+    if own.identity.is_automatic and _is_state_trapped(reports):
+        return True
+    if awaited_tenure(reports) is None:
         return False
     wanted = wanted_build(configuration, reports)
     has_rival = wanted is not None and wanted.name == own.build and not wanted.matches(own.identity)
     return is_quorum(configuration, reports) and not has_rival and not is_too_old(own, reports)
+
+
+def first_unclaimed(
+    configuration: Configuration, members: Collection[NodeId], own: Report, reports: Reports
+) -> int | None:
+    """Return the index from which an automatic heir may also run the commands that it has edited, if any.
+
+    Usually, that is the first entry that no member has executed, so that no caller has had an answer. If the
+    state is trapped, only new code can free it. The heir whose replay is verified furthest then goes first.
+
+    Args:
+        members: All that may have executed those entries, including any that were replaced since.
+    """
+    if not own.identity.is_automatic:
+        return None
+    if not _is_state_trapped(reports):
+        is_known = all(member in reports and reports[member].build == AUTOMATIC for member in members)
+        return max(each.executed for each in reports.values()) + 1 if is_known else None
+    rivals = {each.identity for each in reports.values()} - {own.identity}
+    if any(is_quorum(configuration, _with_build(reports, each)) for each in rivals):
+        return None
+    waiting = _having(reports, Condition.STANDING_BY, Condition.FAULTY).values()
+    is_first = all(each.executed <= own.executed for each in waiting if each.identity == own.identity)
+    return 0 if is_first else None
 
 
 def accepting_tenure(configuration: Configuration, latest: Tenure, reports: Reports) -> Tenure | None:
@@ -477,4 +560,4 @@ def needs_state(
         return False  # Its upgrade waits until the deployment has reached that member.
     build = own.identity
     completes_majority = is_quorum(configuration, [*_with_build(_staying(reports), build), *silent])
-    return completes_majority or latest_tenure(reports).allows(build)
+    return completes_majority or (latest_tenure(reports).allows(build) and not _is_state_trapped(reports))

@@ -16,6 +16,7 @@ from oarlock.library.versions.logged_calls import call_in
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.entries import EXECUTED_PREFIX, Subject, decode_executed
 from oarlock.machine.built_in.tenure import (
+    AUTOMATIC,
     BEGIN_TENURE_PREFIX,
     Build,
     Tenure,
@@ -43,16 +44,19 @@ class BuildTracker:
 
     Attributes:
         own: This member's build, whose name is "" if it has none.
+        has_build: Whether it has a build that can come into force, which takes snapshots.
         awaits: The tenure of the entry before which the member has last stood by.
         latest: The latest tenure that is committed, even if the member has not applied it.
         backlog: The size of the entries that this member cannot put into a snapshot of its own.
         accepted_at: The index up to which an operator lets this member execute any build's commands.
-        inherited_at: The index up to which it may replay the commands of other source files with its name.
+        inherited_at: The index up to which it may replay the commands of other code with its name.
+        unclaimed_from: The index from which that includes edited commands, or None.
         is_manual: Whether upgrades are left to an operator, so that a build has to suit the earlier version.
         is_rehearsing: Whether upgrades are running that will be undone.
         failed_upgrade: Why their rehearsal has failed, or "".
         unreadable: Why this member's code could not load the state, so that it has none; otherwise "".
         on_change: Called when the tenure changes, a snapshot is installed, or the member begins to stand by.
+        on_outdated: Called with the reason when the state falls behind, and with "" before it changes again.
     """
 
     def __init__(
@@ -64,9 +68,12 @@ class BuildTracker:
     ) -> None:
         self._adapter = adapter
         self._is_replay_unconfirmed = is_replay_unconfirmed
-        self._last_recorded = last_recorded
-        self.own, self._checksums = identity
-        self.commands = tuple(sorted(self._checksums.values()))
+        self.last_recorded = last_recorded
+        self._identity, self.own, self.commands = identity, identity.build, identity.checksums
+        self.has_build = bool(self.own.name) and adapter.can_snapshot
+        self.unclaimed_from: int | None = None
+        self.on_outdated: Callable[[str], None] = lambda reason: None
+        self._is_outdated = False
         self.is_manual = self.is_rehearsing = self._is_rewinding = False
         self.failed_upgrade = self.unreadable = ""
         self._held_version = self.inherited_at = 0
@@ -91,7 +98,9 @@ class BuildTracker:
         """Whether this member's commands and queries have to wait for its upgrades."""
         if self._adapter.version >= self._adapter.code_version:
             return self.is_rehearsing
-        return self.is_rehearsing or (bool(self.own.name and self.tenure.number) and not self.is_manual)
+        # In an open tenure, the version changes as it does without builds.
+        follows_build = self.tenure.build if self.own.is_automatic else self.own.name and self.tenure.number
+        return self.is_rehearsing or (bool(follows_build) and not self.is_manual)
 
     @property
     def version(self) -> int:
@@ -103,7 +112,7 @@ class BuildTracker:
         """Whether the member may write a snapshot. If not, it keeps the entries that a follower may need."""
         # A member that loaded a snapshot from before the first build could not tell that its cluster is new,
         # and would not let commands wait for that build.
-        is_too_early = bool(self.own.name) and not self.tenure.number and self._adapter.is_unused
+        is_too_early = self.has_build and not self.tenure.number and self._adapter.is_unused
         return self.has_own_state and not is_too_early and not self._is_replay_unconfirmed()
 
     @property
@@ -149,13 +158,25 @@ class BuildTracker:
         if not (self.is_unmigrated and adapter.replaced_at) or self.accepted_at or self.is_manual:
             return False
         last_run = adapter.last_run.copy()  # A worker thread may be applying commands.
-        return all(last_run.get(name, 0) <= adapter.replaced_at for name in self._checksums)
+        return all(last_run.get(name, 0) <= adapter.replaced_at for name in self._identity.commands)
 
     @property
     def reason(self) -> str:
         if self.unreadable:
             return f"it stands by, because it cannot load the state: {self.unreadable}"
+        if difference := self.difference(self.awaits):
+            return f"it stands by, because the next entry is for code that differs in {difference}"
         return f"it stands by, because the next entry is for {describe(self.awaits.build)}"
+
+    def difference(self, tenure: Tenure) -> str:
+        """Return what distinguishes this member's automatic build from that of a tenure, or ""."""
+        is_other = self.own.is_automatic and tenure.build == AUTOMATIC and not tenure.allows(self.own)
+        return self._identity.difference(tenure.commands) if is_other else ""
+
+    def note_outdated(self, is_outdated: bool) -> None:
+        if is_outdated or self._is_outdated:
+            self._is_outdated = is_outdated
+            self.on_outdated(self.reason if is_outdated else "")
 
     def may_execute(self, index: int) -> bool:
         return self.is_in_force or index <= max(self.accepted_at, self.inherited_at)
@@ -168,6 +189,8 @@ class BuildTracker:
 
     def admit(self, entries: Sequence[Entry]) -> int:
         count = 0 if self.unreadable else self._count_admitted(entries)
+        if not count or self._is_outdated:
+            self.note_outdated(not count)
         if not count:
             self.on_change()
         elif not self._is_native:
@@ -208,11 +231,15 @@ class BuildTracker:
 
     def _is_too_new(self, entry: Entry) -> bool:
         """Whether an entry from before the first tenure switches to a version that this build lacks."""
-        return bool(self.own.name) and _version_in(self.tenure, entry) > self._adapter.code_version
+        return self.has_build and _version_in(self.tenure, entry) > self._adapter.code_version
 
     def _may_inherit(self, index: int, name: str) -> bool:
         return index <= self.inherited_at and rules.may_inherit(
-            self.own, self.tenure, self._checksums.get(name), is_recorded=index <= self._last_recorded()
+            self.own,
+            self.tenure,
+            is_unchanged=self._identity.is_unchanged(name, self.tenure.commands),
+            is_recorded=index <= self.last_recorded(),
+            is_unclaimed=self.unclaimed_from is not None and index >= self.unclaimed_from,
         )
 
     def hold(self, entries: Sequence[Entry]) -> None:
@@ -240,6 +267,7 @@ class BuildTracker:
     def lose_state(self, error: Exception) -> None:
         """Note that this member's code has refused its snapshot, or the version of the state."""
         self.custody, self.backlog, self.unreadable = rules.Custody(is_native=False), 0, str(error)
+        self.note_outdated(True)
         self.on_change()
 
     @contextmanager
@@ -270,6 +298,8 @@ class BuildTracker:
 
 
 def describe(build: str) -> str:
+    if build == AUTOMATIC:
+        return "an automatic build"
     return f"the build {build!r}" if build else "code without a build"
 
 

@@ -176,6 +176,12 @@ class CheckedMachine:
         executes = not tracker.switch_needs_snapshot or (tracker.is_in_force and not tracker.is_unmigrated)
         return has_replayed and self.halted() is None and executes
 
+    @property
+    def lacks_snapshots(self) -> bool:
+        """Whether the class cannot write a snapshot of the present state, as far as this member knows."""
+        is_incomplete = bool(self.omissions) and self.adapter.backend.is_derived
+        return not self.can_snapshot or bool(self.snapshot_problem) or is_incomplete
+
     def _last_recorded(self) -> int:
         self.open()
         return self.replay.last
@@ -212,8 +218,8 @@ class CheckedMachine:
         _log.warning(
             "the code of %s %s, but the class declares no new version. If old and new code give a command "
             "different effects, answers that members give during the deployment may be taken back. To deploy "
-            "an edit safely, pass build= to Replica on all members first; or declare version=%d, and put the "
-            "new logic under `if oarlock.machine_version() >= %d`",
+            "an edit safely, give all members a build first; or declare version=%d, and put the new logic "
+            "under `if oarlock.machine_version() >= %d`",
             names + (f" and {len(edited) - NAMES_MAX} more" if len(edited) > NAMES_MAX else ""),
             how,
             self.code.version + 1,
@@ -246,7 +252,7 @@ class CheckedMachine:
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:
             self.open()
-        self.replay.check_meaning(commands)
+        self.replay.check_meaning(commands, inherited_at=self.tracker.inherited_at)
         self._note_date(commands)
         first = self.adapter.applied_index + 1
         if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.may_take_long:
@@ -378,17 +384,18 @@ class CheckedMachine:
         except IncompatibleCode as error:
             if self._can_stand_by():
                 return error
-            if isinstance(error, NewerVersion) and not self.tracker.own.name:
+            if isinstance(error, NewerVersion) and not self.tracker.has_build:
                 raise
             raise UnreadableSnapshot(str(error)) from error
 
     def _can_stand_by(self) -> bool:
         """Whether the member is running, and has builds that let it vote and forward without a state."""
-        return self.captures is not None and bool(self.tracker.own.name or self.tracker.latest.stamp)
+        return self.captures is not None and bool(self.tracker.has_build or self.tracker.latest.stamp)
 
     def install(self, prepared: Any, applied_index: int) -> None:
         if isinstance(prepared, IncompatibleCode):
             return self.tracker.lose_state(prepared)
+        self.tracker.note_outdated(False)
         try:
             self.adapter.install(prepared, applied_index)
         except DiskFailure:
@@ -396,7 +403,7 @@ class CheckedMachine:
         except StorageError as error:
             if self._can_stand_by():
                 return self.tracker.lose_state(error)
-            if self.tracker.own.name:
+            if self.tracker.has_build:
                 raise UnreadableSnapshot(str(error)) from error.__cause__
             raise
         self.tracker.installed()

@@ -100,16 +100,22 @@ class ReplayCheck:
         self.equal_at = self._adapter.applied_index
         self._other_result: tuple[str, int] | None = None
 
-    def check_meaning(self, commands: Sequence[Command]) -> None:
-        """Refuse the calls of the previous code that this code would decode differently."""
+    def check_meaning(self, commands: Sequence[Command], inherited_at: int = 0) -> None:
+        """Refuse the calls of the previous code that this code would decode differently.
+
+        Args:
+            inherited_at: See `BuildTracker`.
+        """
         for command in commands if self._reshaped and self._adapter.execution.replay_runs_code else ():
             try:
                 call = decode_call(command.data)
                 ours, theirs, shape = self._reshaped[call.name]
             except (KeyError, *DECODE_ERRORS):
                 continue
-            if self._adapter.extensions.tenure.stamp and self._directory:
-                continue  # On a member, the calls of another build are void, or never get here.
+            tenure = self._adapter.extensions.tenure
+            is_inherited = command.index <= inherited_at and not tenure.voids(call.tenure)
+            if tenure.stamp and self._directory and not is_inherited:
+                continue  # On a member, the other calls of another build are void, or never get here.
             if command.index <= self.last or (call.shape == shape and not call.original):
                 for each in mismatches(encode_value(call.arguments), ours, theirs):
                     if each.problem in SILENT:

@@ -33,7 +33,7 @@ from oarlock.library.remote.messages import HEARTBEAT_SECONDS
 from oarlock.library.serving.frontend import Frontend
 from oarlock.library.versions.peer_table import PeerTable
 from oarlock.library.versions.rollout import Rollout
-from oarlock.machine.built_in.tenure import Tenure, encode_tenure
+from oarlock.machine.built_in.tenure import Build, Tenure, encode_tenure
 from oarlock.machine.ports import UnreadableSnapshot
 from oarlock.raft import NodeId
 from oarlock.runtime.applier import StandsBy
@@ -76,18 +76,19 @@ class Deployment:
         self._readiness = Readiness(self._roster)
         self._service = PeerService(frontend, self._roster)
         self._is_active, self._news, self._updated = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self._in_force = ""
+        self._in_force = Build("")
         self._refetched_for: tuple[str, int] | None = None
         """The build that was in force when this member, without a state, last asked for a new snapshot."""
         self._tracker.on_change = self._roster.on_news = self._on_news
         self._on_news()
         if self._tracker.own.name and self._runtime.configuration.ids == (self._runtime.node_id,):
+            self._roster.update()
             self._inherit(self._runtime.raft.log.last_index)  # If its replay differs, it refuses to start.
 
     def stand_by_without_state(self) -> None:
         """Let a starting member that cannot read its snapshot vote and forward, if another has the state."""
         runtime, roster = self._runtime, self._roster
-        if isinstance(runtime.halted, UnreadableSnapshot) and self._tracker.own.name:
+        if isinstance(runtime.halted, UnreadableSnapshot) and self._tracker.has_build:
             roster.update()
             if any(
                 each.tenure.stamp and each.condition is not Condition.FAULTY
@@ -98,7 +99,7 @@ class Deployment:
 
     def _on_news(self, report: Report | None = None) -> None:
         self._news.set()
-        names_build = self._tracker.own.name or self._tracker.latest.stamp or self._tracker.awaits.number
+        names_build = self._tracker.has_build or self._tracker.latest.stamp or self._tracker.awaits.number
         if not self._is_active.is_set() and (names_build or (report is not None and report.build)):
             self._activate()
 
@@ -164,20 +165,25 @@ class Deployment:
         self._router.update()
         if self._has_stopped():
             self._router.close()
-        if self._tracker.latest.build != self._in_force:
-            self._in_force = self._tracker.latest.build
-            _log.info(
-                "%s is in force, and this member runs %s",
-                describe(self._in_force),
-                describe(self._tracker.own.name),
-            )
+        latest = self._tracker.latest
+        if (latest.build, latest.sources) != self._in_force:
+            self._in_force = Build(latest.build, latest.sources)
+            _log.info("%s", self._describe_tenure(latest))
         self._updated.set()
         self._updated.clear()
+
+    def _describe_tenure(self, tenure: Tenure) -> str:
+        own = self._tracker.own
+        if difference := self._tracker.difference(tenure):
+            return f"the build in force differs from this member's in {difference}"
+        if own.is_automatic and tenure.allows(own):
+            return "this member's build is in force" if tenure.build else "all members execute the commands"
+        return f"{describe(tenure.build)} is in force, and this member runs {describe(own.name)}"
 
     def _is_settled(self) -> bool:
         return all(
             each.condition is Condition.CURRENT
-            and self._tracker.tenure.build == each.build
+            and (self._tracker.tenure.build == each.build or each.identity.is_automatic)
             and self._tracker.tenure.allows(each.identity)
             and not (each.leaving or each.is_unmigrated)
             for each in self._roster.reports.values()
@@ -234,10 +240,14 @@ class Deployment:
             await self._drop_backlog()
 
     def _inherit(self, index: int) -> None:
-        """Replay the commands of other source files with this member's name, as far as they are unchanged."""
-        runtime, tracker = self._runtime, self._tracker
-        if tracker.inherited_at <= runtime.applied_index < index and not runtime.fetching:
-            tracker.inherited_at = index
+        """Replay the commands of other code with this member's name, as far as `rules.may_inherit` allows."""
+        runtime, tracker, roster = self._runtime, self._tracker, self._roster
+        _, earlier = runtime.raft.configurations.at(runtime.applied_index)
+        members = {*earlier.ids, *runtime.configuration.ids}
+        unclaimed = rules.first_unclaimed(runtime.configuration, members, roster.own, roster.reports)
+        is_new = tracker.inherited_at <= runtime.applied_index or unclaimed != tracker.unclaimed_from
+        if is_new and runtime.applied_index < index and not runtime.fetching:
+            tracker.inherited_at, tracker.unclaimed_from = index, unclaimed
             if runtime.stands_by:
                 runtime.resume()
 

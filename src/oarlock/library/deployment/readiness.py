@@ -13,7 +13,7 @@ from oarlock.library.connections import setup_problem
 from oarlock.library.deployment.roster import Roster
 from oarlock.library.versions.code_rules import is_quorum
 from oarlock.library.versions.rollout import MIGRATING
-from oarlock.machine.built_in.tenure import Tenure
+from oarlock.machine.built_in.tenure import AUTOMATIC, Build, Tenure
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.runtime.startup import Step
@@ -25,6 +25,8 @@ _OUTAGE_SECONDS = 1.0
 """A shorter outage may only mean that a report is on its way."""
 _LOG_SECONDS = 5.0
 """An outage is logged once its cause has stayed the same for this long."""
+_STANDBY_SECONDS = 30.0
+"""A member that stands by for longer than this may differ by accident, rather than for a deployment."""
 _ACCEPT = (
     "If that is impossible, `oarlock replica accept-build DATA_DIR` executes the latest commands again "
     "with the new build, which may change their effects"
@@ -41,6 +43,7 @@ class Readiness:
         self._served_at = self._clock()
         self._outage, self._log_at = "", math.inf
         self._logged_refusal = ""
+        self._difference, self._warn_at = "", math.inf
 
     def update(self) -> None:
         """Draw the conclusions from a `Roster.update`."""
@@ -59,6 +62,19 @@ class Readiness:
             self._logged_refusal = refusal
             if refusal:
                 _log.error("%s", refusal)
+        self._warn_of_lasting_standby()
+
+    def _warn_of_lasting_standby(self) -> None:
+        tracker = self._roster.tracker
+        if (difference := tracker.difference(tracker.latest)) != self._difference:
+            self._difference, self._warn_at = difference, self._clock() + _STANDBY_SECONDS
+        elif difference and self._clock() >= self._warn_at:
+            self._warn_at = math.inf
+            _log.warning(
+                "this member forwards its calls, because its code differs from the build in force in %s. "
+                "Complete the deployment, or roll it back",
+                difference,
+            )
 
     def _log_if_lasting(self, outage: str) -> None:
         if outage != self._outage:
@@ -85,20 +101,19 @@ class Readiness:
         if (needs_state or roster.own.failure) and (refusal := self._own_refusal()):
             return refusal
         if needs_state:
-            return (
-                f"this member waits for the switch to {describe(build.name)}: do not stop another member yet"
-            )
+            name = "its build" if build.is_automatic else describe(build.name)
+            return f"this member waits for the switch to {name}: do not stop another member yet"
         return "" if runtime.startup.is_finished(Step.CATCH_UP) else "this member's log has not caught up"
 
     def _own_refusal(self) -> str:
         roster = self._roster
-        return "" if roster.is_in_force else self.refusal(roster.tracker.own.name)
+        return "" if roster.is_in_force else self.refusal(roster.tracker.own)
 
-    def refusal(self, build: str | None = None) -> str:
+    def refusal(self, build: Build | None = None) -> str:
         """Return why a build, or that of any member, cannot come into force; otherwise ""."""
         runtime, reports = self._runtime, self._roster.reports
         for member, each in rules.unfit(reports).items():
-            if build not in (None, each.build):
+            if build is not None and not build.matches(each.identity):
                 continue
             start = f"{describe(each.build)} cannot come into force"
             if not rules.is_too_old(each, reports):
@@ -137,6 +152,9 @@ class Readiness:
         files = ""
         if any(each.build == tenure.build and not tenure.allows(each.identity) for each in reports.values()):
             files = ", with the source files and the version of Python that it had before"
+        if tenure.build == AUTOMATIC:
+            difference = self._roster.tracker.difference(tenure)
+            build, files = "the previous code", difference and f", because it differs in {difference}"
         return (
             f"{cause} {build} has to run once more{files}: start it on "
             f"{existing.get(tenure.accepted_by, 'any member')}, and wait until all running members are "
@@ -189,27 +207,38 @@ class Readiness:
             sorted((member_name(raft, member), _label(each, tenure)) for member, each in reports.items())
         )
 
+    def _why_unprotected(self, adoption_obstacle: str) -> str:
+        """Return why all members execute the commands, although this one has a build; otherwise ""."""
+        own, latest, reports = self._roster.own, self._roster.tracker.latest, self._roster.reports.values()
+        if not own.build or latest.build or (latest.number and not own.identity.is_automatic):
+            return ""
+        if adoption_obstacle or not (own.identity.is_automatic and all(each.build for each in reports)):
+            return adoption_obstacle or "not all members have a build yet"
+        if own.wants is not None:
+            return ""  # That build is about to come into force.
+        if any(each.lacks_snapshots for each in reports):
+            return "the state cannot be handed over without a snapshot"
+        return "no majority of the voters has the same commands, settings and version of Python"
+
     def status(self, adoption_obstacle: str) -> BuildStatus:
         roster, tracker = self._roster, self._roster.tracker
         awaited = rules.awaited_tenure(roster.reports)
-        name = tracker.own.name
-        unprotected = ""
-        if name and not tracker.latest.number:
-            unprotected = adoption_obstacle or "not all members have a build yet"
         return BuildStatus(
-            own=name,
+            own=tracker.own.name,
             in_force=tracker.latest.build,
             members=self._members(),
             stands_by=not roster.is_in_force,
             was_ready=self._roster.was_ready,
             needed="" if awaited is None else awaited.build,
             outage=self.outage() if self._is_outage_lasting and not roster.is_in_force else "",
-            unprotected=unprotected,
+            unprotected=self._why_unprotected(adoption_obstacle),
             refused=self.refusal(),
+            difference=tracker.difference(tracker.latest),
         )
 
 
 def _label(report: rules.Report, tenure: Tenure) -> str:
     """Name a member's build, so that it can be told from the one in force."""
     is_edited = report.build == tenure.build and not tenure.allows(report.identity)
-    return f"{report.build} with other source files" if is_edited else report.build
+    other = "code" if report.identity.is_automatic else "source files"
+    return f"{report.build} with other {other}" if is_edited else report.build

@@ -152,7 +152,16 @@ class Roster:
             was_ready=self.was_ready,
             is_rehearsing=tracker.is_rehearsing,
             rehearsed_in=self.rehearsed_in,
+            lacks_snapshots=self._machine.lacks_snapshots,
+            executed=self._last_executed() if tracker.own.is_automatic else 0,
+            files=self._machine.code.sources,
         )
+
+    def _last_executed(self) -> int:
+        recorded = self.tracker.last_recorded()
+        if self._machine.files is None:  # Without a record, it may have executed any entry.
+            return self.runtime.raft.log.last_index
+        return max(recorded, self.runtime.applied_index)
 
     def _failure(self) -> str:
         tracker = self.tracker
@@ -194,4 +203,7 @@ class Roster:
 
 def _is_news(before: Announcement | None, now: Announcement) -> bool:
     """Whether more than the applied index has changed."""
-    return before is None or replace(before, report=replace(before.report, applied=now.report.applied)) != now
+    if before is None:
+        return True
+    report = replace(before.report, applied=now.report.applied, executed=now.report.executed)
+    return replace(before, report=report) != now

@@ -40,7 +40,9 @@ class Switch:
 
     def awaits_first_build(self) -> bool:
         """Whether a new cluster has yet to log its build, for which commands wait."""
-        if self._tracker.latest.number or not all(each.build for each in self._roster.reports.values()):
+        if self._tracker.latest.number or not self._tracker.has_build:
+            return False
+        if not all(each.build for each in self._roster.reports.values()):
             return False
         return not self._tracker.unreadable and self._adapter.is_unused
 
@@ -56,7 +58,7 @@ class Switch:
             await self._adopt_builds()
         elif (tenure := rules.proposal(configuration, own, reports, rehearsed_in)) is not None:
             is_due = rules.successor(configuration, own.tenure, reports) is not None
-            if not (is_due and not own.tenure.is_paused) or await self._can_hand_over():
+            if not (is_due and tenure.is_paused) or await self._can_hand_over():
                 await self._submit(encode_tenure(tenure))
         elif rules.needs_rehearsal(configuration, own, reports, rehearsed_in):
             # If a rehearsal has just ended a member's process, a second one would end the quorum.
@@ -78,6 +80,8 @@ class Switch:
         if tenure is None:
             return
         if not is_new:
+            if roster.own.identity.is_automatic and roster.silent():
+                return  # That member may have no build yet, and should not stand by unasked.
             await self._try_doubtful_snapshot()
         await self._submit(encode_tenure(tenure))
 

@@ -36,6 +36,7 @@ from oarlock.library.member.tie_breaker import pass_leadership_on
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine
 from oarlock.machine.backends.base import Backend
+from oarlock.machine.built_in.tenure import AUTOMATIC
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.pause_findings import StarvationLog
 from oarlock.node.node import Node
@@ -86,6 +87,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     auto_replace: bool = True
     auto_upgrade: bool = True
     build: str = ""
+    """The name of the member's build, `AUTOMATIC`, or "" for none."""
     serving: ServeSettings | None = None
     secrets: Secrets | None = None
     """If set, they protect all peer traffic, and `certificates` protect none of it."""
@@ -114,6 +116,10 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
                 "bootstrap_expect lets members add themselves, so beyond loopback it needs secret=…, or "
                 "tls=… with a trusted_ca_file"
             )
+
+    @property
+    def has_named_build(self) -> bool:
+        return self.build not in ("", AUTOMATIC)
 
     @property
     def authenticates_peers(self) -> bool:

@@ -41,7 +41,8 @@ class Components:
 
     Args:
         data_dir: Where checksums and quarantined states are kept. None: nothing is stored.
-        auto_upgrade, build: See `Replica`.
+        auto_upgrade: See `Replica`.
+        build: The name of the member's build, `AUTOMATIC`, or "" for none.
         serving: The settings for remote clients; None if the member accepts none.
         may_fork: See `SnapshotPolicy.fork`.
         cpu_time: The clock that measures what the checksums of the state cost.
@@ -135,6 +136,7 @@ class Components:
             machine.senders,
             on_majority=machine.note_majority,
             on_other_code=machine.note_other_code,
+            refuses_edits=lambda: machine.tracker.own.is_automatic and machine.lacks_snapshots,
         )
         features = Features(runtime, adapter, rollout, restored)
         self.frontend = frontend = Frontend(runtime, adapter, rollout, trusted, features, peers)

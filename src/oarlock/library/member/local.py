@@ -46,6 +46,7 @@ from oarlock.library.member.admin_requests import member_requests
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.components import Components
 from oarlock.library.member.failure_log import FailureLog
+from oarlock.library.member.outdated_state import OutdatedState
 from oarlock.library.member.reachability import Reachability
 from oarlock.library.membership import unseated
 from oarlock.library.methods import Methods
@@ -112,7 +113,7 @@ class LocalAccess(MemberAccess):
         describe: Callable[[Status], Status] = lambda status: status,
     ) -> None:
         super().__init__()
-        if assembly.build and not machine.can_snapshot:
+        if assembly.has_named_build and not machine.can_snapshot:
             raise UsageError(
                 f"build= hands the state over in a snapshot, but {machine.commands.label} has none, because "
                 f"{machine.backend.no_snapshots or '`can_snapshot` is false'}"
@@ -174,6 +175,7 @@ class LocalAccess(MemberAccess):
             except DataLost:
                 if not (self._machine.applied_index and self._machine.can_snapshot):
                     raise
+                self._components.machine.tracker.note_outdated(False)
                 self._machine.reset()  # It has loaded a snapshot of the data that is now quarantined.
                 runtime = await self._open(parts)
             FailureLog(self._machine, lambda: self._components.machine.replay.last).attach()
@@ -220,6 +222,9 @@ class LocalAccess(MemberAccess):
             has_worker=lambda: self.has_worker,
         )
         parts.callback(components.machine.close)
+        if (tracker := components.machine.tracker).own.is_automatic:
+            tracker.on_outdated = OutdatedState(self._machine).note
+            parts.callback(tracker.note_outdated, False)
         try:
             return await assembly.start(
                 components.machine, parts, partial(self._more_metrics, self), self._describe

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import types
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
@@ -20,9 +21,13 @@ def hide_state(machine: StateMachine) -> None:
 
 @cache
 def _hidden(kind: type) -> type:
+    return hiding_class(kind, _read)
+
+
+def hiding_class(kind: type, read: Callable[[Any, str], Any]) -> type:
     """Derive a class that only differs in how it reads attributes."""
     names = {name: getattr(kind, name) for name in ("__module__", "__qualname__", "__doc__")}
-    names["__getattribute__"] = _read
+    names["__getattribute__"] = lambda machine, name: read(machine, name)
     return types.new_class(kind.__name__, (kind,), exec_body=lambda body: body.update(names))
 
 

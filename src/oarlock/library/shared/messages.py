@@ -59,7 +59,7 @@ class Hello(msgspec.Struct, frozen=True):
     code: int = 0
     """See `oarlock.library.source_code`."""
     files: dict[bytes, int] = {}
-    """With a build: the worker's `imported_files`."""
+    """With a named build: the worker's `imported_files`."""
     may_overlap: bool = True
     """Whether the worker's successor may start before the worker has exited, as in a reload of gunicorn."""
     optional: bool = False
@@ -80,7 +80,7 @@ class Hello(msgspec.Struct, frozen=True):
             secrets=secrets,
             backups=_without_credentials(assembly.backups),
         )
-        files = imported_files() if assembly.build else {}
+        files = imported_files() if assembly.has_named_build else {}
         return cls(machine, settings, code, files, is_under_gunicorn())
 
     def build_with(self, files: dict[bytes, int]) -> tuple[str, int]:

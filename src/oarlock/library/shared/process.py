@@ -115,7 +115,7 @@ async def _run(
         settings = msgspec.structs.replace(
             start.greeting.settings, data_dir=directory, secrets=start.secrets, backups=start.backups
         )
-        files = imported_files() if settings.build else {}
+        files = imported_files() if settings.has_named_build else {}
         access = LocalAccess(machine, settings)
         access.has_worker = False
         starting = asyncio.create_task(access.start())

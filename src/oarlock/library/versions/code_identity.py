@@ -28,6 +28,7 @@ from oarlock.library.versions.code_walk import (
     set_of,
     walk,
 )
+from oarlock.library.versions.validation import validation_in
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import describe, file_of, is_known_library, package_of
 from oarlock.machine.analysis.reach import default_factories
@@ -88,6 +89,8 @@ class Survey(NamedTuple):
 
     A command that asks for the cluster's version is left out, because it knows about its older callers.
     """
+    validators: int = 0
+    """Like `upgrades`, for what Pydantic does to arguments and stored values, which no command names."""
 
 
 def survey_code(adapter: MachineAdapter) -> Survey:
@@ -103,11 +106,12 @@ def survey_code(adapter: MachineAdapter) -> Survey:
     logic_roots = {name: reach.add(*each, is_logic=True) for name, each in methods.items()}
     upgrade_roots = {reach.add(each, is_logic=True): version for version, each in upgrades}
     body_roots = {name: reach.add(by_name[name].method, is_logic=True) for name in with_bodies}
+    validators, constraints = validation_in(reach.classes)
+    validator_roots = [reach.add(each, is_logic=True) for each in validators]
     found = reach.follow()
 
-    sums = _checksums(
-        found, _text_of, [*command_roots.values(), *other_roots, *logic_roots.values(), *upgrade_roots]
-    )
+    roots = [*command_roots.values(), *other_roots, *logic_roots.values(), *upgrade_roots, *validator_roots]
+    sums = _checksums(found, _text_of, roots)
     code = _code(
         adapter,
         commands={name: sums[root] for name, root in command_roots.items()},
@@ -119,6 +123,7 @@ def survey_code(adapter: MachineAdapter) -> Survey:
         crc32(msgspec.msgpack.encode([(version, sums[root]) for root, version in upgrade_roots.items()])),
         _names_in(found, set_of([*logic_roots.values(), *upgrade_roots])),
         _bodies(found, body_roots),
+        crc32(ascii((sorted(sums[root] for root in validator_roots), constraints)).encode()),
     )
 
 
@@ -153,7 +158,7 @@ def _code(
         others,
         adapter.schema_checksum,
         sorted(adapter.commands.declared.skip),
-        _settings(adapter),
+        settings_of(adapter),
     )
     parameters = {name: each for name, each in adapter.schema.parameters.items() if name in commands}
     total = crc32(msgspec.msgpack.encode(whole))
@@ -165,7 +170,7 @@ def _code(
     )
 
 
-def _settings(adapter: MachineAdapter) -> list[tuple[str, int]]:
+def settings_of(adapter: MachineAdapter) -> list[tuple[str, int]]:
     """Describe the settings that commands read, such as a price list. With others, a replay may differ."""
     backend = adapter.backend
     derived = backend.methods.derived if isinstance(backend, ObjectBackend) and backend.is_derived else None
@@ -239,7 +244,7 @@ class _Reach:
         classes = [*map(type, machines), *adapter.backend.classes(), *given]
         self._packages = {package_of(each.__module__) for each in classes}
         self._surprises = adapter.backend.surprises
-        self._classes = [each for each in dict.fromkeys(classes) if self._is_own(each.__module__)]
+        self.classes = [each for each in dict.fromkeys(classes) if self._is_own(each.__module__)]
         self._start: list[Only] = []
         self._logic_roots = 0
         self._bytecodes: dict[CodeType, _Bytecode] = {}
@@ -271,7 +276,7 @@ class _Reach:
     def follow(self) -> dict[_Finding, int]:
         """Return the code and the data that the roots may use."""
         common: list[Link] = [Names(["__post_init__", "model_post_init"])]
-        common += [link for each in self._classes for link in self._scopes_of(each)]
+        common += [link for each in self.classes for link in self._scopes_of(each)]
         return walk([Only(set_of(range(len(self._start))), common), *self._start], self._links)
 
     def _links(self, found: Value | Definition) -> Iterator[Link]:

@@ -40,6 +40,11 @@ def differing_commands(own: ClassSchema, schemas: Schemas) -> set[str]:
     }
 
 
+def differs_by_host(configuration: Configuration, codes: Mapping[NodeId, int]) -> bool:
+    """Whether more than a deployment distinguishes the members' `Code.whole`, so that it may never agree."""
+    return len({*codes.values()}) > 2 and agreed_value(configuration, codes) is None
+
+
 def commands_to_probe(own: ClassSchema, edited: Schemas) -> dict[str, list[NodeId]]:
     """Return the members to ask about each command whose validators may reject a call that this one accepts.
 

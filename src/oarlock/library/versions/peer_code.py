@@ -29,6 +29,7 @@ from oarlock.runtime.startup import Step
 
 _ANNOUNCE_TICKS, _CONNECT_TICKS = 10, 2
 """How many ticks of the `PeerTable` a member gets to announce its class, and to connect."""
+_EDITED = "its code for that command differs, and without snapshots, all members have to execute it"
 
 
 class PeerCode:
@@ -38,6 +39,7 @@ class PeerCode:
         senders: Gets what the members announce.
         on_majority: Called with the `Code.sources` that a majority runs without this member, or 0.
         on_other_code: Called with the code and the name of a member that had other sources at the start.
+        refuses_edits: Returns whether edited commands have to be refused, because no build can protect them.
 
     Attributes:
         known: Whether the classes of a majority are known, and the other members have had time to answer.
@@ -55,6 +57,7 @@ class PeerCode:
         senders: SenderChecks,
         on_majority: Callable[[int], None],
         on_other_code: Callable[[Code, str], None],
+        refuses_edits: Callable[[], bool] = lambda: False,
     ) -> None:
         self._runtime = runtime = table.runtime
         self._machine, self._code = machine, code
@@ -64,6 +67,10 @@ class PeerCode:
         self._schemas: dict[NodeId, ClassSchema] = {}
         self._differing: set[str] = set()
         """The commands whose parameters differ on some member."""
+        self._edited: dict[NodeId, list[str]] = {}
+        """The commands that are refused, by the member whose code for them differs."""
+        self._refuses_edits = refuses_edits
+        self._is_refusing = False
         self._renumbered: set[NodeId] = set()
         self.on_same_numbering: Callable[[NodeId], None] = lambda member: None
         self._first_sources: dict[NodeId, int] = {}
@@ -83,6 +90,8 @@ class PeerCode:
     def _tick(self) -> None:
         if self._runtime.configuration != self._configuration or not self.known:
             self._ticks_with_quorum += self._is_quorum(self._schemas)
+            self._update()
+        elif self._refuses_edits() != self._is_refusing:
             self._update()
 
     def _describe(self, to: NodeId, schema: ClassSchema | None = None) -> CodeReport:
@@ -111,7 +120,7 @@ class PeerCode:
             if report.bodies is msgspec.UNSET:  # The sender may not have learned this member's schema yet.
                 report = msgspec.structs.replace(report, bodies=before.bodies)
             self._column.store(sender, report)
-            if before.sources != report.sources:
+            if (before.sources, before.code, before.details) != (report.sources, report.code, report.details):
                 self._update()
         elif schema is not None:
             self._column.store(sender, report)
@@ -136,6 +145,9 @@ class PeerCode:
         edited = {each: self._schemas[each] for each in sources if sources[each] != self._code.sources}
         self._differing = rules.differing_commands(own, self._schemas)
         self._senders.learn(self._schemas, self._reports, self._differing)
+        self._is_refusing = self._refuses_edits()
+        self._edited = self._edited_commands() if self._is_refusing else {}
+        self._differing = self._differing.union(*self._edited.values())
         renumbered = rules.renumbered_members(own, self._schemas)
         for member in sorted(self._renumbered - renumbered):
             self.on_same_numbering(member)
@@ -148,6 +160,16 @@ class PeerCode:
         named = {member: with_names_of(own, schema) for member, schema in self._schemas.items()}
         self._machine.backend.provisional = rules.provisional_names(configuration, own, named)
         self._machine.backend.stateless_peers = not all(each.state for each in self._schemas.values())
+
+    def _edited_commands(self) -> dict[NodeId, list[str]]:
+        codes = self.codes() | {self._runtime.node_id: self._code.whole}
+        if rules.differs_by_host(self._runtime.configuration, codes):
+            return {}
+        return {
+            member: self._code.edited(report.details)
+            for member, report in self._reports.items()
+            if report.details is not None and report.sources != self._code.sources
+        }
 
     def _follow_membership(self) -> None:
         """Forget the members that were removed, and add this member's schema while it is a member."""
@@ -195,6 +217,9 @@ class PeerCode:
             for member, schema in self._schemas.items()
             if (text := self._objection(call, schema))
         }
+        for member, names in self._edited.items():
+            if call.name in names:
+                objections.setdefault(member, _EDITED)
         self._judge(call, objections)
 
     async def probe(self, call: Call, data: bytes) -> None:

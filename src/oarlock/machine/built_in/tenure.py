@@ -17,6 +17,8 @@ from oarlock.machine.values.calls import Call, encode_decoded
 BEGIN_TENURE = "oarlock/begin_tenure"
 BEGIN_TENURE_PREFIX = b"\x92" + msgspec.msgpack.encode(BEGIN_TENURE)
 """The first bytes of that command, by which it can be found without decoding every entry."""
+AUTOMATIC = "(automatic)"
+"""The name of every build that a member derives from its class. Such builds differ in `Build.sources`."""
 
 
 class Build(NamedTuple):
@@ -24,7 +26,14 @@ class Build(NamedTuple):
 
     name: str
     sources: int = 0
-    """A checksum of the source files of its class, or 0 if they are unknown, as for Oarlock 0.7."""
+    """A checksum of the source files of its class, or 0 if they are unknown, as for Oarlock 0.7.
+
+    For an automatic build, it is a checksum of what decides the effect of commands.
+    """
+
+    @property
+    def is_automatic(self) -> bool:
+        return self.name == AUTOMATIC
 
     def matches(self, other: tuple[str, int]) -> bool:
         """Whether two builds have one name, and are not known to have different source files."""
@@ -38,7 +47,7 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
     number: int = 0
     """Counts the tenures. It is 0 in a cluster that has never had a build."""
     build: str = ""
-    """The build in force. After a cluster has given builds up, "" stands for all code that has none."""
+    """The build in force. With "", the tenure is *open*: it is for all code without a named build."""
     is_paused: bool = False
     """Whether commands wait, so that the snapshot of a member that stops has all of them."""
     accepted_by: int = 0
@@ -55,7 +64,11 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
 
     def allows(self, build: Build) -> bool:
         """Whether a member with this build may execute the commands of this tenure."""
-        return not self.number or build.matches((self.build, self.sources))
+        return self.names(build) or not self.number or (build.is_automatic and not self.build)
+
+    def names(self, build: Build) -> bool:
+        """Whether this is the tenure of a build, rather than one that only tolerates it."""
+        return build.matches((self.build, self.sources))
 
     def voids(self, stamp: int) -> bool:
         """Whether a command of the application has no effect if it is logged in this tenure."""

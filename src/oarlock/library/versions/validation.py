@@ -1,0 +1,36 @@
+"""Finds Pydantic's validation, which can change or reject a value although no command names it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+_DECORATORS = (
+    "validators",
+    "field_validators",
+    "root_validators",
+    "model_validators",
+    "field_serializers",
+    "model_serializers",
+)
+_SCALARS = (bool, int, float, str)
+"""The text of another value may have its address, which differs between processes."""
+
+
+def validation_in(classes: Iterable[type]) -> tuple[list[Any], list[str]]:
+    """Return the validators and serializers of some classes, and their constraints as sorted texts."""
+    functions: list[Any] = []
+    constraints: list[str] = []
+    for cls in classes:
+        if (decorators := getattr(cls, "__pydantic_decorators__", None)) is None:
+            continue
+        functions += [each.func for kind in _DECORATORS for each in getattr(decorators, kind).values()]
+        options = getattr(cls, "model_config", {}).items()
+        constraints += [f"{cls.__name__} {key}={each}" for key, each in options if type(each) in _SCALARS]
+        for name, field in getattr(cls, "__pydantic_fields__", {}).items():
+            for each in field.metadata:
+                if hasattr(each, "func"):
+                    functions.append(each.func)
+                elif type(each).__module__ == "annotated_types":
+                    constraints.append(f"{cls.__name__}.{name} {each}")
+    return functions, sorted(constraints)

@@ -1,0 +1,176 @@
+"""A class of objects gets a build without asking for one, and needs no operator for it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock.library.member import snapshot_timing
+from oarlock.machine.built_in.tenure import AUTOMATIC
+from tests.library.deployment import test_deployment
+from tests.library.deployment.test_long_logs import crash
+from tests.polling import until
+
+pytestmark = pytest.mark.slow
+shops = test_deployment.shops
+
+
+def bank(fee: int = 0, host: str = "") -> Any:
+    class Bank(oarlock.StateMachine):
+        balance: int = 0
+
+        @oarlock.command
+        def deposit(self, amount: int) -> int:
+            logging.getLogger("bank").debug("%s takes a deposit", host)
+            self.balance += amount - fee
+            return self.balance
+
+        @oarlock.query
+        def read(self) -> int:
+            return self.balance
+
+    return Bank
+
+
+def fragile_bank(host: str, *, is_corrected: bool) -> Any:
+    class Fragile(bank(host=host)):  # type: ignore[misc]
+        def snapshot(self) -> int:
+            if self.balance > 100 and not is_corrected:
+                raise ValueError("too much money")
+            return self.balance
+
+        def restore(self, balance: int) -> None:
+            self.balance = balance
+
+    return Fragile
+
+
+def bank_without_snapshots(host: str) -> Any:
+    class Plain(oarlock.StateMachine):
+        def __init__(self) -> None:
+            self.balance = 0
+
+        @oarlock.command
+        def deposit(self, amount: int) -> int:
+            logging.getLogger("bank").debug("%s takes a deposit", host)
+            self.balance += amount
+            return self.balance
+
+        @oarlock.command
+        def clear(self) -> None:
+            self.balance = 0
+
+    Plain.__qualname__ += host  # The classes are in one file, so only this tells their sources apart.
+    return Plain
+
+
+@pytest.fixture(autouse=True)
+def no_snapshots_in_pauses(monkeypatch):
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
+
+
+async def deposit(replica: Any, amount: int = 100) -> int:
+    return await replica.submit(type(replica.machine).deposit, amount)
+
+
+def build_of(replica: Any) -> Any:
+    return replica.status().machine.build
+
+
+async def until_all_execute(shops: Any, in_force: str) -> None:
+    def executes(build: Any) -> bool:
+        return not build.stands_by and build.in_force == in_force
+
+    await until(lambda: all(executes(build_of(each)) for each in shops.values()))
+
+
+async def test_an_edit_takes_effect_on_all_members_at_once(shops) -> None:
+    await shops.start("abc", bank(), build=None)
+    await shops.deploy("a", bank(fee=1), build=None)
+    assert [await deposit(shops[name]) for name in "abc"] == [100, 200, 300]
+    assert build_of(shops["a"]).difference == "the command deposit"
+    with pytest.raises(oarlock.Busy, match=r"balance is out of date .* differs in the command deposit"):
+        shops["a"].machine.balance  # noqa: B018
+    await shops.deploy("b", bank(fee=1), build=None)
+    assert [await deposit(shops[name]) for name in "abc"] == [399, 498, 597]
+    await shops["a"].wait_for_leader()
+    await until(lambda: shops["a"].machine.balance == 597)
+
+
+async def test_all_members_execute_while_each_has_another_build(shops) -> None:
+    await shops.start("abc", bank(), build=None)
+    for name in "abc":
+        await shops.deploy(name, bank(host=name), build=None)
+        await deposit(shops[name])
+    await until_all_execute(shops, "")
+    assert "no majority" in build_of(shops["a"]).unprotected
+    await until(lambda: [each.machine.balance for each in shops.values()] == [300] * 3)
+    await shops.deploy("ab", bank(), build=None)
+    await until(lambda: build_of(shops["c"]).stands_by)
+    assert await deposit(shops["c"]) == 400
+
+
+async def test_builds_are_given_up_and_adopted_again(shops) -> None:
+    await shops.start("abc", bank(), build=None)
+    await deposit(shops["a"])
+    await shops.deploy("ab", bank(), build=False)
+    await until_all_execute(shops, "")
+    assert [await deposit(shops[name]) for name in "abc"] == [200, 300, 400]
+    await shops.deploy("ab", bank(), build=None)
+    await until_all_execute(shops, AUTOMATIC)
+    assert await deposit(shops["c"]) == 500
+
+
+@pytest.mark.parametrize("names", ["a", "abc"])
+async def test_a_corrected_command_runs_the_entry_that_no_member_has_executed(shops, names) -> None:
+    await shops.start(names, bank(), build=None)
+    runtimes = [each._access.started() for each in shops.values()]
+    await asyncio.gather(*(each.snapshot() for each in shops.values()))
+    unpauses = [each.pause_applying() for each in runtimes]
+    last = runtimes[0].raft.log.last_index
+    pending = asyncio.ensure_future(deposit(shops["a"]))
+    await until(lambda: all(each.commit_index > last for each in runtimes))
+    asyncio.get_running_loop().call_soon(lambda: [each() for each in unpauses])
+    await crash(shops, names)
+    await asyncio.gather(pending, return_exceptions=True)
+    await shops.start(names, bank(fee=1), build=None)
+    assert await deposit(shops["a"]) == 198
+
+
+async def test_an_edited_command_is_not_run_again_if_a_silent_member_may_have_answered(shops) -> None:
+    await shops.start("abc", bank(), build=None)
+    await shops.stop("b")
+    await shops.deploy("a", bank(fee=1), build=None)
+    assert await deposit(shops["c"]) == 100
+    await crash(shops, "c")
+    await shops.start("b", bank(fee=1), build=None, waits=False)
+    await until(lambda: "the previous code has to run once more" in shops["b"].health().reason)
+    await shops.start("c", bank(), build=None)
+    await until(lambda: all(each.health() for each in shops.values()))
+    assert await deposit(shops["b"]) == 199
+
+
+async def test_a_deployment_corrects_a_class_whose_snapshots_fail(shops) -> None:
+    await shops.start("abc", fragile_bank("old", is_corrected=False), build=None)
+    assert [await deposit(shops[name]) for name in "abc"] == [100, 200, 300]
+    await shops.deploy("abc", fragile_bank("new", is_corrected=True), build=None)
+    await until_all_execute(shops, AUTOMATIC)
+    assert [await deposit(shops[name]) for name in "abc"] == [400, 500, 600]
+    await shops["c"].snapshot()
+
+
+async def test_without_snapshots_an_edited_command_is_refused_until_all_members_have_it(shops) -> None:
+    await shops.start("abc", bank_without_snapshots("old"), build=None)
+    assert await deposit(shops["a"]) == 100
+    await shops.deploy("a", bank_without_snapshots("new"), build=None)
+    for name in "ab":
+        await until(lambda: not shops[name]._access.frontend.admission._peers.uniform)  # noqa: B023
+        with pytest.raises(oarlock.WrongVersion, match="its code for that command differs"):
+            await deposit(shops[name])
+    await shops["b"].submit(type(shops["b"].machine).clear)
+    await shops.deploy("bc", bank_without_snapshots("new"), build=None)
+    assert await deposit(shops["c"]) == 100
