@@ -12,6 +12,7 @@ import click
 from oarlock.cli.failure import READY_MEMBER, Failure, explained, set_hints
 from oarlock.cli.flags import command
 from oarlock.cli.options import Decorator, json_option
+from oarlock.cli.replica.build_options import build_argument, build_options
 from oarlock.cli.runners import run_async
 from oarlock.errors import IncompatibleCode, OarlockError, OutcomeUnknown, RequestTimeout, UsageError
 
@@ -118,6 +119,7 @@ skip_authentication_option = click.option(
     "--unsafe-skip-bootstrap-check", is_flag=True, help="See Replica. May lose acknowledged writes."
 )
 @skip_authentication_option
+@build_options
 def _serve(
     machine: str | None, config: Path | None, data_dir: Path | None, log_level: str, **more: Any
 ) -> int:
@@ -133,6 +135,7 @@ def _serve(
     from oarlock.ready.member import run
     from oarlock.server.transient_errors import is_transient
 
+    more["build"] = build_argument(more["build"], no_build=more.pop("no_build"))
     try:
         return run(config, machine, data_dir, log_level.upper(), **more)
     except OarlockError as error:
