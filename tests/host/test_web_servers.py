@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 
 import oarlock
+import oarlock.sync
 from oarlock.host import web_servers
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE
@@ -71,6 +72,20 @@ async def test_any_start_that_waits_ends_when_uvicorn_is_told_to_stop(tmp_path):
                 await asyncio.wait_for(replica.start(), PATIENCE)
     finally:
         signal.signal(signal.SIGTERM, previous)
+
+
+def test_a_blocking_start_that_waits_ends_a_booting_worker_that_is_told_to_stop(
+    worker, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("SERVER_SOFTWARE", "gunicorn/23")
+    signal.raise_signal(signal.SIGTERM)
+    with closing(PortReservation()) as ports:
+        own, absent = (f"http://{HOST}:{ports.take()}" for _ in range(2))
+        replica = oarlock.sync.Replica(name="a", data_dir=tmp_path, join=absent, peer_url=own)
+        with pytest.raises(SystemExit, match="0"):
+            replica.start()
+    worker.booted = True  # A request that starts a member has to be answered.
+    assert not web_servers.is_booting_worker()
 
 
 async def test_a_start_goes_on_in_a_worker_of_gunicorn_that_is_told_to_stop(worker, tmp_path, monkeypatch):

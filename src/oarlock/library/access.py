@@ -139,6 +139,8 @@ class Access(ABC):
     """Whether the member runs in another process, so that commands and queries need no event loop here."""
     may_block_loops = False
     """Whether blocking calls are allowed in a thread that runs an event loop, as Celery's users expect."""
+    command_bytes_max = 0
+    """The limit on the size of a command if encoding it blocks the member; otherwise 0."""
 
     def __init__(self) -> None:
         self.submitted: dict[str, dict[object, tuple[str, MethodSignature]]] = {}

@@ -238,6 +238,7 @@ class ClusterHandle(Requests[M]):
             alive=self._sessions,
             loop=self._access.loop(),
             member_name=self._access.member_name,
+            command_bytes_max=self._access.command_bytes_max,
         )
 
     async def _id_of(self, who: str | int) -> int:

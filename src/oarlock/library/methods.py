@@ -27,6 +27,7 @@ from oarlock.machine.values.calls import (
     spec_of,
 )
 from oarlock.machine.values.generics import hints_of
+from oarlock.machine.values.sizes import check_json_arguments
 from oarlock.machine.versions import BUILT_IN
 
 
@@ -104,17 +105,20 @@ class Methods:
         return PreparedQuery(run, method.prefix, method.spec.name, arguments, call, bytes_max)
 
     def call_from_json(
-        self, name: str, args: Sequence[bytes], kwargs: Mapping[str, bytes]
+        self, name: str, args: Sequence[bytes], kwargs: Mapping[str, bytes], command_bytes_max: int = 0
     ) -> tuple[bool, bytes]:
         """Encode a call with JSON arguments. Return the pair (is a command, encoded call).
 
         Raises:
-            UsageError: There is no such method, or the arguments do not match its annotations.
+            UsageError: There is no such method, or the arguments do not match its annotations. Also
+                if those of a command are far beyond `command_bytes_max`, unless that is 0.
         """
         if name not in self._by_name:
             known = ", ".join(sorted(each for each in self._by_name if not each.startswith(BUILT_IN)))
             raise UsageError(f"{self._label} has no command or query {name!r:.100}; it has {known}")
         prefix, machine, function, spec = self._by_name[name]
+        if command_bytes_max and kind_of(function) == "command":
+            check_json_arguments(name, (*args, *kwargs.values()), command_bytes_max)
         hints = hints_of(function, machine)
         try:
             given = spec.signature.bind(None, *args, **kwargs).arguments

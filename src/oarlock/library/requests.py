@@ -173,7 +173,8 @@ class Requests(Generic[M]):
             data = encode_bytes(self.machine, command, args, kwargs)
             return self._access.submit(data, msgspec.msgpack.decode, self._timeout)
         prefix, spec = known or self._look_up(command)
-        return self._access.submit(spec.encode(prefix, args, kwargs), spec.results.decode, self._timeout)
+        data = spec.encode(prefix, args, kwargs, self._access.command_bytes_max)
+        return self._access.submit(data, spec.results.decode, self._timeout)
 
     def _look_up(self, command: Any) -> tuple[str, MethodSignature]:
         """Return the prefix and the signature of a command, and remember them. Raises `UsageError`."""

@@ -95,11 +95,12 @@ class Session(Generic[M]):
         alive: dict[Session[M], None],
         loop: asyncio.AbstractEventLoop | None = None,
         member_name: Callable[[], str] = str,
+        command_bytes_max: int = 0,
     ) -> None:
         """Called by `Replica`.
 
         Args:
-            send: See `Access.send`.
+            send, command_bytes_max: See `Access`.
             patience: The timeout in seconds for a command, including all retries.
             alive: The replica's open sessions, from which this session removes itself when it ends.
             loop: The loop that owns the session, and to which other loops relay their calls. None: only
@@ -115,6 +116,7 @@ class Session(Generic[M]):
         self.next_serial = next_serial
         self.machine = machine
         self._send, self._member_name = send, member_name
+        self._command_bytes_max = command_bytes_max
         self._alive = alive
         alive[self] = None
         self._request_timeout = patience
@@ -202,7 +204,7 @@ class Session(Generic[M]):
             spec_of_command(command, machine)
             method = getattr(type(machine), command.__name__)  # the method that will run may be an override
             spec = spec_of_command(method, machine)
-            call, decode = spec.encode(prefix, args, kwargs), spec.results.decode
+            call, decode = spec.encode(prefix, args, kwargs, self._command_bytes_max), spec.results.decode
         deadline = self._loop.time() + self._request_timeout
         return decode(await relay(self._loop, partial(self._run, call, self._request_timeout, deadline)))
 

@@ -29,7 +29,7 @@ from oarlock.machine.built_in.sessions import (
 )
 from oarlock.machine.built_in.tenure import BEGIN_TENURE, decode_tenure, runs_application
 from oarlock.machine.clock import CommandClock
-from oarlock.machine.execution.failures import incompatible
+from oarlock.machine.execution.failures import incompatible, skip_advice
 from oarlock.machine.execution.ports import Execution
 from oarlock.machine.levels import Since
 from oarlock.machine.loans import current_loans
@@ -91,6 +91,14 @@ class Dispatcher:
                 self._clock.milliseconds = adapter.sessions.now
                 adapter.execution.apply(self, commands, results)
             adapter.extensions.cleanup.run()
+        except MemoryError as error:
+            # A result that is too large to encode stops every member, and again after each restart.
+            if adapter.running and adapter.execution.replay_runs_code and not hasattr(error, "__notes__"):
+                error.add_note(
+                    f"This member ran out of memory at the command at index {adapter.running.index}, or for "
+                    f"its result. {skip_advice(adapter.running)}"
+                )
+            raise
         finally:
             adapter.inside = False
             adapter.running = None

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from oarlock.errors import RequestError, Stopped
 from oarlock.host.concurrency.background import allow_at_exit, hold
 from oarlock.host.concurrency.threads import Messenger, messenger
-from oarlock.host.web_servers import exit_if_worker_stops
+from oarlock.host.web_servers import exit_if_worker_stops, is_booting_worker, unless_server_stops
 from oarlock.library.backup.settings import Backups
 from oarlock.library.member.monitoring import check_health, make_collector
 from oarlock.library.membership import MemberInfo
@@ -150,7 +150,7 @@ class Replica(ClusterHandle[M]):
         # a module that the caller is still importing.
         announce_start(self.machine, is_member=not self._shared)
         try:
-            wait(partial(self._start, messenger()), INSTEAD)
+            wait(partial(self._start, messenger(), is_booting_worker()), INSTEAD)
         except Stopped:
             exit_if_worker_stops()
             raise
@@ -167,8 +167,8 @@ class Replica(ClusterHandle[M]):
         if os.getpid() == self._process:  # a forked child leaves the block, but the parent is still in it
             self.close()
 
-    async def _start(self, notify: Messenger) -> None:
-        await self._replica.start()
+    async def _start(self, notify: Messenger, may_exit: bool) -> None:
+        await (unless_server_stops(self._replica.start) if may_exit else self._replica.start())
         self._process = os.getpid()
         self._failed, self._removed = Future(), Future()
         _copy(self._replica.failed, self._failed, notify)

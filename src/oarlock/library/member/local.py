@@ -139,6 +139,7 @@ class LocalAccess(MemberAccess):
         self.sources = source_files(machine)
         self.code = code_of(self.sources)
         self._assembly = assembly
+        self.command_bytes_max = assembly.limits.batch_bytes_max
         self._starting: asyncio.Task[None] | None = None
         self._parts = AsyncExitStack()
         self._runtime: Runtime | None = None

@@ -280,7 +280,8 @@ class Service(Acceptor):
             case GetSchema():
                 return encode(frontend.machine.schema)
             case EncodeCall(name, args, kwargs):
-                return encode(frontend.reads.methods.call_from_json(name, args, kwargs))
+                bytes_max = frontend.runtime.limits.batch_bytes_max
+                return encode(frontend.reads.methods.call_from_json(name, args, kwargs, bytes_max))
             case GetStatus():
                 self.check_status(connection)
                 return msgspec.json.encode(frontend.runtime.status())

@@ -39,6 +39,7 @@ from oarlock.machine.values.gate import ENCODE_ERRORS, Boundary, Gate, Mismatche
 from oarlock.machine.values.generics import GenericMachine, hints_of
 from oarlock.machine.values.model_calls import ModelCalls
 from oarlock.machine.values.results import Results
+from oarlock.machine.values.sizes import check_arguments
 from oarlock.machine.values.usual_calls import CallForm
 
 DEPTH_MAX = 200
@@ -183,8 +184,12 @@ class MethodSignature:
                 )
         return list(accumulate((since.get(name, 1) for name in self.names), max, initial=1))
 
-    def encode(self, prefix: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        """Encode a call without a session. Raises `UsageError` for invalid or too deeply nested arguments."""
+    def encode(self, prefix: str, args: tuple[Any, ...], kwargs: dict[str, Any], bytes_max: int = 0) -> bytes:
+        """Encode a call without a session. Raises `UsageError` for invalid or too deeply nested arguments.
+
+        Args:
+            bytes_max: Unless it is 0, arguments that are far larger are refused before they are checked.
+        """
         name = prefix + self._logged_name
         if (
             not kwargs
@@ -195,7 +200,10 @@ class MethodSignature:
                 return encode_value((name, args, *self._plain_tail))
             except ENCODE_ERRORS:
                 pass  # The gate raises a better error.
-        return self._encode_checked(name, self._positional(args, kwargs))
+        args = self._positional(args, kwargs)
+        if bytes_max:
+            check_arguments(self.qualname, args, bytes_max)
+        return self._encode_checked(name, args)
 
     def _encode_checked(self, name: str, args: tuple[Any, ...]) -> bytes:
         passed = self._pass(args)
