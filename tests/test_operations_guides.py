@@ -54,7 +54,7 @@ async def test_a_member_in_a_program_has_probes_and_metrics(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     [monitored] = blocks(GUIDE / "health.md", "python")
-    [registered] = blocks(GUIDE / "metrics.md", "python")
+    registered, _ = blocks(GUIDE / "metrics.md", "python")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(prometheus_client, "REGISTRY", registry := prometheus_client.CollectorRegistry())
     with contextlib.closing(PortReservation()) as ports:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Iterator
+from io import StringIO
 from typing import Any
 
 import pytest
 from opentelemetry import trace
-from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.util._once import Once
@@ -20,6 +21,7 @@ from oarlock.library import tracing
 from tests.library import test_replica
 from tests.library.shops import ObjectShop, TableShop, shops
 from tests.polling import PATIENCE
+from tests.test_operations_guides import GUIDE, blocks
 
 port = test_replica.port
 
@@ -49,15 +51,16 @@ class TracedTables(Traced, TableShop):
 
 
 @pytest.fixture
-def spans(monkeypatch: pytest.MonkeyPatch) -> InMemorySpanExporter:
-    """Configure OpenTelemetry, which a program can only do once, for this test."""
+def spans(monkeypatch: pytest.MonkeyPatch) -> Iterator[InMemorySpanExporter]:
+    """Configure OpenTelemetry as the guide does. A program could only do that once."""
     monkeypatch.setattr(trace, "_TRACER_PROVIDER", None)
     monkeypatch.setattr(trace, "_TRACER_PROVIDER_SET_ONCE", Once())
     assert not tracing.is_on()
-    provider, exporter = TracerProvider(shutdown_on_exit=False), InMemorySpanExporter()
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    trace.set_tracer_provider(provider)
-    return exporter
+    _, setup = blocks(GUIDE / "metrics.md", "python")
+    exec(setup.replace("ConsoleSpanExporter()", "ConsoleSpanExporter(out=out)"), names := {"out": StringIO()})
+    names["provider"].add_span_processor(SimpleSpanProcessor(exporter := InMemorySpanExporter()))
+    yield exporter
+    names["provider"].shutdown()
 
 
 async def test_each_call_is_a_client_span_without_its_arguments(spans: InMemorySpanExporter) -> None:
