@@ -30,7 +30,7 @@ RUN_BY = {
     "docs/guide/backup.md": ["examples/test_application.py"],
     "docs/guide/check-a-history.md": [DOCS],
     "docs/guide/health.md": [OPERATIONS],
-    "docs/guide/metrics.md": [OPERATIONS],
+    "docs/guide/metrics.md": [OPERATIONS, "library/test_tracing.py"],
     "docs/guide/production.md": ["examples/test_application.py"],
     "docs/guide/recover.md": ["library/member/test_recovering.py"],
     "docs/guide/library/batteries.md": [DOCS] * 2,
