@@ -280,6 +280,13 @@ class Shop(StateMachine):
         return self.tally.total
 
     @oarlock.query
+    def through_a_new_list(self) -> int:
+        tallies = [self.tally]
+        tallies[0].total += self.unseen
+        self.unseen = 0
+        return self.tally.total
+
+    @oarlock.query
     def from_a_deque(self) -> int:
         while self.queue:
             self.total += self.queue.popleft() == "oar"
@@ -317,6 +324,7 @@ class Shop(StateMachine):
         Shop.with_an_operator,
         Shop.through_a_variable,
         Shop.through_a_helper,
+        Shop.through_a_new_list,
         Shop.from_a_deque,
     ],
 )
@@ -338,3 +346,17 @@ def test_a_query_is_judged_by_its_own_code_however_it_is_called(method: Any) -> 
     assert ask(adapter, partial(run_query, shop, method, (), {})) == 1
     assert ask(adapter, Methods(adapter).prepare_query(encode_query(shop, method, (), {})).run) == b"\x01"
     assert (shop.pending, shop.prices, shop.index, shop.total) == (["oar"], {"sail": 2}, None, 0)
+
+
+def test_the_keys_of_a_lookup_are_removed_even_if_the_other_changes_stay() -> None:
+    class Audited(Bank):
+        @oarlock.query
+        def report(self, name: str) -> dict[str, int]:
+            self.hits += 1
+            found = self.balances.copy()
+            found[name] = self.balances[name]
+            return dict(found)
+
+    adapter = member(bank := Audited())
+    assert ask(adapter, prepare_query(bank, Audited.report, ("ann",), {})) == {"bob": 1, "ann": 0}
+    assert (bank.balances, bank.hits) == ({"bob": 1}, 1)

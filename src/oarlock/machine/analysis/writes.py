@@ -59,7 +59,7 @@ def _written_by(steps: Sequence[dis.Instruction], owner: str) -> Iterator[str]:
         if variable == owner:
             if step.argval != "setdefault" or len(target) > 3:
                 yield target[1].argval if target[1].opname.endswith("_ATTR") else _field_of(step)
-        elif variable not in built:
+        elif variable not in built or step.opname == "STORE_ATTR":  # A new list may hold old records.
             yield UNKNOWN
 
 

@@ -14,8 +14,10 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
+from decimal import Decimal
 from functools import partial
 from inspect import getattr_static
+from itertools import islice
 from operator import is_
 from types import FunctionType
 from typing import Any, NamedTuple, TypeVar
@@ -278,8 +280,16 @@ def _has_no_contents(value: Any) -> bool:
 def _is_lookup(change: _Change, changes: list[_Change], written: set[str]) -> bool:
     """Whether a `defaultdict` has only grown because it was read. Nothing relies on such keys."""
     _, name, (values, sizes) = change
-    has_grown = issubclass(type(values.get(name)), defaultdict) and len(values[name]) > sizes[name]
-    return has_grown and name not in written and (UNKNOWN not in written or len(changes) == 1)
+    if name in written or not issubclass(type(values.get(name)), defaultdict):
+        return False
+    added = [*islice(reversed(values[name].values()), max(len(values[name]) - sizes[name], 0))]
+    # The query may have filled the table through a variable, and have noted that in another attribute.
+    may_be_filled = UNKNOWN in written and len(changes) > 1 and not all(map(_is_empty, added))
+    return bool(added) and not may_be_filled
+
+
+def _is_empty(value: Any) -> bool:
+    return (type(value) in ATOMS or issubclass(type(value), (*_CONTAINERS, Decimal))) and not value
 
 
 def _can_undo(change: _Change) -> bool:
