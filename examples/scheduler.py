@@ -13,13 +13,44 @@ from __future__ import annotations
 
 import os
 import sys
-import time
+from datetime import UTC, datetime, timedelta
 
-from oarlock.batteries import Dict
+import oarlock
 from oarlock.sync import Replica, ReplicaLeadership
 
 JOBS = {"mail": 60, "report": 3600}
 """The interval of each job, in seconds."""
+AT_ONCE = datetime(2000, 1, 1, tzinfo=UTC)
+
+
+class Schedule(oarlock.StateMachine):
+    """When each job is next due, and which jobs wait for the leader."""
+
+    next_runs: dict[str, datetime]
+    waiting: list[str]
+
+    def __init__(self) -> None:
+        self.next_runs, self.waiting = {}, []
+
+    @oarlock.query
+    def next_run(self) -> datetime:
+        return min(self.next_runs.get(job, AT_ONCE) for job in JOBS)
+
+    @oarlock.command(at=next_run)
+    def queue_jobs(self, now: datetime) -> None:
+        for job, seconds in JOBS.items():
+            if self.next_runs.get(job, AT_ONCE) <= now:
+                self.next_runs[job] = now + timedelta(seconds=seconds)
+                if job not in self.waiting:
+                    self.waiting.append(job)
+
+    @oarlock.query
+    def has_jobs(self) -> bool:
+        return bool(self.waiting)
+
+    @oarlock.command
+    def take_job(self) -> str | None:
+        return self.waiting.pop(0) if self.waiting else None
 
 
 def work(job: str, token: int) -> None:
@@ -34,20 +65,18 @@ def work(job: str, token: int) -> None:
 
 
 def main(name: str, peers: str) -> None:
-    started = Dict[str, float]()  # the last start time of each job, replicated
     secret = os.environ["SECRET"]
-    replica = Replica(started, name=name, data_dir=f"scheduler-{name}", initial_cluster=peers, secret=secret)
+    data_dir = f"scheduler-{name}"
+    replica = Replica(Schedule(), name=name, data_dir=data_dir, initial_cluster=peers, secret=secret)
 
     def schedule(leading: ReplicaLeadership) -> None:
         """Start the jobs that are due, until this member loses leadership."""
         print(f"{name} works, with token {leading.token}", flush=True)
         while True:
-            for job, seconds in JOBS.items():
-                leading.check()
-                if time.time() >= (replica.query(Dict.get, job) or 0) + seconds:
-                    replica.submit(Dict.set, job, time.time())  # before the job, so it never runs twice
-                    work(job, leading.token)
-            time.sleep(1)
+            has_jobs = replica.watch(Schedule.has_jobs).wait_while(False, timeout=1)
+            leading.check()  # A thread cannot be cancelled, so the wait above has a timeout.
+            if has_jobs and (job := replica.submit(Schedule.take_job)):  # first, so that it never runs twice
+                work(job, leading.token)
 
     with replica:
         replica.leadership().run(schedule)

@@ -36,7 +36,6 @@ class Machines:
         program = EXAMPLE.read_text()
         for given, quick in (
             ("60,", "0.1,"),
-            ("sleep(1)", "sleep(0.05)"),
             ("=secret)", f"=secret, request_timeout={min(OUTAGE / 2, 5.0)})"),
         ):
             assert given in program
