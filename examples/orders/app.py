@@ -18,7 +18,7 @@ member. The service does not authenticate its customers.
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from typing import Annotated
@@ -45,26 +45,23 @@ async def send_mail(mail: Mail) -> None:
     print(f"mail to {mail.to}: {mail.text}", flush=True)
 
 
+async def send_next_mail(replica: oarlock.Replica[Shop]) -> None:
+    async for has_mail in replica.watch(Shop.has_mail):
+        if has_mail:
+            break
+    if mail := await replica.submit(Shop.claim_mail, now()):
+        async with asyncio.timeout(TIME_TO_SEND.total_seconds()):
+            await send_mail(mail)
+        await replica.submit(Shop.delete_mail, mail.id)
+
+
 async def empty_outbox(replica: oarlock.Replica[Shop]) -> None:
-    while await replica.query(Shop.has_mail, now()):
-        if mail := await replica.submit(Shop.claim_mail, now()):
-            async with asyncio.timeout(TIME_TO_SEND.total_seconds()):
-                await send_mail(mail)
-            await replica.submit(Shop.delete_mail, mail.id)
-
-
-async def expire_orders(replica: oarlock.Replica[Shop]) -> None:
-    while await replica.query(Shop.overdue, now()):
-        await replica.submit(Shop.expire, now())
-
-
-async def every_second(work: Callable[[], Awaitable[None]]) -> None:
     while True:
         try:
-            await work()
+            await send_next_mail(replica)
         except Exception:  # Raising it would end every server.
-            log.exception("background work has failed, and will be tried again")
-        await asyncio.sleep(1)
+            log.exception("a mail could not be sent, and will be tried again")
+            await asyncio.sleep(1)
 
 
 async def keep_feed(replica: oarlock.Replica[Shop]) -> None:
@@ -97,11 +94,7 @@ async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, oarlock.Replica[Shop
         shared=True,
     )
     async with replica, essential_tasks() as group:
-        tasks = [
-            group.create_task(every_second(lambda: empty_outbox(replica))),
-            group.create_task(every_second(lambda: expire_orders(replica))),
-            group.create_task(keep_feed(replica)),
-        ]
+        tasks = [group.create_task(empty_outbox(replica)), group.create_task(keep_feed(replica))]
         yield {"replica": replica}
         for task in tasks:
             task.cancel()

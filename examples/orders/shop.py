@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Annotated
 from uuid import UUID
 
 from pydantic import BaseModel, Field
-from sqlalchemy import delete, func, select
+from sqlalchemy import delete, func, select, update
 from sqlalchemy.orm import Session
 from tables import ORDERS_BY_DUE, ArticleRow, Base, CustomerRow, MailRow, OrderRow, RequestRow, Status
 
@@ -23,6 +23,8 @@ EXPIRIES_MAX = 100
 """Commands have to be short, so one expires no more orders than this."""
 TIME_TO_SEND = timedelta(seconds=10)
 """For at least this long, no other server sends a claimed mail."""
+UNCLAIMED = datetime(2000, 1, 1, tzinfo=UTC)
+"""The `due` of a mail that any server may send now."""
 
 
 class Refusal(Exception):
@@ -146,14 +148,20 @@ class Shop(oarlock.SqliteMachine, version=3):
                     raise Refusal(f"{order.customer} has too little credit")
                 customer.credit -= order.total
                 order.status = "paid"
-                session.add(MailRow(to=order.customer, text=f"Order {order_id} is paid.", due=now))
+                session.add(MailRow(to=order.customer, text=f"Order {order_id} is paid.", due=UNCLAIMED))
             return Order.model_validate(order)
 
-    @oarlock.command
+    @oarlock.query
+    def next_expiry(self) -> datetime | None:
+        with self._session() as session:
+            return session.scalar(select(func.min(OrderRow.due)).where(OrderRow.status == "unpaid"))
+
+    @oarlock.command(at=next_expiry)
     def expire(self, now: datetime) -> list[Order]:
         """Return the articles of overdue orders to the stock."""
         with self._session() as session:
-            expired = [self._find(session, order_id) for order_id in self.overdue(now)]
+            overdue = select(OrderRow).where(OrderRow.status == "unpaid", OrderRow.due <= now)
+            expired = session.scalars(overdue.order_by(OrderRow.due, OrderRow.id).limit(EXPIRIES_MAX)).all()
             for order in expired:
                 order.article_row.stock += order.count
                 order.status = "expired"
@@ -161,9 +169,9 @@ class Shop(oarlock.SqliteMachine, version=3):
 
     @oarlock.command
     def claim_mail(self, now: datetime) -> Mail | None:
-        """Hand a mail to one sender. Unless it is deleted, it is due again, later after each attempt."""
+        """Hand a mail to one sender. Unless it is deleted, it is released again, later after each attempt."""
         with self._session() as session:
-            mail = session.scalar(select(MailRow).where(MailRow.due <= now).order_by(MailRow.due).limit(1))
+            mail = session.scalar(select(MailRow).filter_by(due=UNCLAIMED).limit(1))
             if mail is None:
                 return None
             mail.attempts += 1
@@ -176,15 +184,21 @@ class Shop(oarlock.SqliteMachine, version=3):
             session.execute(delete(MailRow).filter_by(id=mail_id))
 
     @oarlock.query
-    def has_mail(self, now: datetime) -> bool:
+    def next_release(self) -> datetime | None:
         with self._session() as session:
-            return session.scalar(select(MailRow.id).where(MailRow.due <= now).limit(1)) is not None
+            return session.scalar(select(func.min(MailRow.due)).where(MailRow.due > UNCLAIMED))
+
+    @oarlock.command(at=next_release)
+    def release_mail(self, now: datetime) -> None:
+        """Take back the mails whose senders have failed."""
+        with self._session() as session:
+            claimed = update(MailRow).where(MailRow.due > UNCLAIMED, MailRow.due <= now)
+            session.execute(claimed.values(due=UNCLAIMED))
 
     @oarlock.query
-    def overdue(self, now: datetime) -> list[UUID]:
+    def has_mail(self) -> bool:
         with self._session() as session:
-            found = select(OrderRow.id).where(OrderRow.status == "unpaid", OrderRow.due <= now)
-            return list(session.scalars(found.order_by(OrderRow.due, OrderRow.id).limit(EXPIRIES_MAX)))
+            return session.scalar(select(MailRow.id).filter_by(due=UNCLAIMED).limit(1)) is not None
 
     @oarlock.query
     def order(self, order_id: UUID) -> Order:

@@ -91,17 +91,16 @@ def test_a_bug_in_a_command_invites_no_retry(start, monkeypatch):
     assert (answer.status_code, answer.json()) == (422, {"detail": "the request has failed"})
 
 
-def test_an_order_expires_while_the_service_is_down(start, monkeypatch):
+def test_an_unpaid_order_expires_despite_a_restart(start, monkeypatch):
+    monkeypatch.setattr(service, "TIME_TO_PAY", timedelta(seconds=1))
     with start() as client:
         fill(client)
         key = post(client, "/orders", TWO_OARS).json()["id"]
-    tomorrow = service.now() + timedelta(days=1)
-    monkeypatch.setattr(service, "now", lambda: tomorrow)
     with start() as client:
-        assert client.put(f"/orders/{key}/payment").json() == {"detail": "the order has expired"}
         deadline = time.monotonic() + 60
         while client.get(f"/orders/{key}").json()["status"] != "expired":
             assert time.monotonic() < deadline
+        assert client.put(f"/orders/{key}/payment").json() == {"detail": "the order has expired"}
         assert client.get("/books").json()["stock"] == {"oar": 5}
 
 
@@ -111,10 +110,13 @@ def test_a_mail_is_offered_again_until_it_is_deleted():
     shop.deposit(uuid4(), Deposit(customer="ann", amount="50"))
     shop.pay(shop.place(uuid4(), Purchase(**TWO_OARS), now + hour).id, now)
     mail = shop.claim_mail(now)
+    shop.release_mail(now)  # A test calls a timer like any other command.
     assert shop.claim_mail(now) is None
+    shop.release_mail(shop.next_release())
     assert shop.claim_mail(now + hour) == mail
     shop.delete_mail(mail.id)
-    assert not shop.has_mail(now + 2 * hour)
+    assert not shop.has_mail()
+    assert shop.next_release() is None
 
 
 def test_the_migration_gives_an_old_shop_the_tables_of_a_new_one(monkeypatch):
@@ -151,7 +153,6 @@ def operation(random):
             (Shop.deposit, key, Deposit(customer="ann", amount="50")),
             (Shop.place, order_id, purchase, noon + timedelta(days=6)),
             (Shop.pay, order_id, noon),
-            (Shop.expire, noon),
         ]
     )
 
