@@ -25,7 +25,7 @@ def run(directory: Path, *scenarios: Scenario) -> None:
     """Run each scenario with both kinds of stop. They mostly wait, so they run at the same time."""
 
     def one(scenario: Scenario, kill: bool) -> None:
-        with Deployment(directory / f"{scenario.__name__}-{kill}", kill=kill) as cluster:
+        with Deployment(directory / f"{scenario.__name__}-{kill}", kill=kill, build=False) as cluster:
             scenario(cluster)
 
     with ThreadPoolExecutor(2 * len(scenarios)) as pool:

@@ -45,6 +45,7 @@ async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     monkeypatch.setattr(repair, "KEPT_MAX", KEPT)
     monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
     async with fleet_in(tmp_path) as fleet:
+        fleet.options["build"] = False
         yield fleet
 
 

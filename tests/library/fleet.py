@@ -39,6 +39,7 @@ class Fleet:
     Attributes:
         listed: if set, all members have `bootstrap_expect`, and these members in `join`.
         places: for each member that has moved, the name whose address it has.
+        options: more arguments for each `Replica`.
     """
 
     def __init__(self, directory: Path | None, ports: PortReservation) -> None:
@@ -47,6 +48,7 @@ class Fleet:
         self.scheme = "http"
         self.initial = "a"
         self.listed = ""
+        self.options: dict[str, Any] = {}
         self.places: dict[str, str] = {}
         self.members: dict[str, oarlock.Replica[Counter]] = {}
         self._ports: defaultdict[str, int] = defaultdict(ports.take)
@@ -69,7 +71,8 @@ class Fleet:
             settings["initial_cluster"] = {each: self.url(each) for each in self.initial}
         else:
             settings |= {"join": self.url(self.initial[0]), "peer_url": self.url(name), "add_self": True}
-        return oarlock.Replica(self.machine(), **{"request_timeout": PATIENCE} | settings | options)
+        settings |= {"request_timeout": PATIENCE} | self.options
+        return oarlock.Replica(self.machine(), **settings | options)
 
     async def start(self, names: str, **options: Any) -> None:
         """Start members at the same time, and wait until each has caught up."""

@@ -359,7 +359,7 @@ async def test_another_build_restores_a_backup(shops: Shops) -> None:
 
 
 async def test_a_cluster_adopts_a_build_even_without_automatic_upgrades(shops: Shops) -> None:
-    await shops.start("a", Shop, build=None)
+    await shops.start("a", Shop, build=False)
     await shops["a"].submit(Shop.sell, 1)
     assert shops["a"].status().machine.build is None
     await shops.deploy("a", Shop, auto_upgrade=False)

@@ -145,7 +145,7 @@ async def test_a_leader_serves_the_follower_that_it_needs_to_verify_its_replay(
 
 
 async def test_a_replay_ends_where_another_build_was_adopted(shops, monkeypatch):
-    await shops.start("a", Till, build=None)
+    await shops.start("a", Till, build=False)
     await shops["a"].submit(Till.sell)
     monkeypatch.setattr(Deployment, "_write_snapshot", lambda _: asyncio.sleep(0))  # The crash comes first.
     await shops.deploy("a", Till)

@@ -35,10 +35,10 @@ from oarlock.library.remote.messages import NextChange, Query, Request, Wait, Wa
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.schema_guard import SchemaGuard
 from oarlock.library.serving.replies import Continuation, Reply, Ticket
-from oarlock.library.serving.routing import Attempt, Detour, Route
+from oarlock.library.serving.routing import Attempt, Detour, Route, is_void
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.sessions import MANAGEMENT
-from oarlock.machine.built_in.tenure import runs_application
+from oarlock.machine.built_in.tenure import Tenure, runs_application
 from oarlock.machine.values.calls import Call, decode_call, encode_decoded
 from oarlock.machine.values.usual_calls import with_stamp
 
@@ -62,11 +62,7 @@ class _Flight(msgspec.Struct):
         self.router.land(ticket)
         if error is None:
             ticket.reply.finish(result, None)
-        elif (
-            isinstance(error, Busy | OutcomeUnknown)
-            and error.code == "other_build"
-            and rules.may_repeat(ticket.call.name, self.stamp, outcome_unknown=error.outcome_unknown)
-        ):
+        elif is_void(error, ticket.call.name, self.stamp):
             self.repeat(replace(ticket))  # The original may be just about to leave its line.
         else:
             ticket.reply.finish(None, self.router.explained(error, ticket))
@@ -102,7 +98,10 @@ class Router:
         self._link: PeerLink | None = None
         self.wake: Callable[[], None] = lambda: None
         self._route: Route = 0
-        self._in_flight = self._pending = self._pending_bytes = 0
+        self.direct: int | None = None
+        self._settled_in: Tenure | None = None
+        """The tenure for which `is_local` has been true, and no upgrade is pending."""
+        self.in_flight = self._pending = self._pending_bytes = 0
         self._drain_began = math.inf
         """When a command first had to wait for those on `_route`."""
         self._reads: dict[asyncio.Timeout, bool] = {}
@@ -115,7 +114,13 @@ class Router:
 
     @property
     def is_local(self) -> bool:
-        is_usable = self._roster.is_in_force and self._machine.applied_index >= self._seen.index
+        machine = self._machine
+        is_settled = self._settled_in is machine.extensions.tenure and self._runtime.halted is None
+        if (
+            is_settled and machine.applied_index >= self._seen.index
+        ):  # Every read asks, so this is a shortcut.
+            return True
+        is_usable = self._roster.is_in_force and machine.applied_index >= self._seen.index
         return (is_usable and not self._awaits_first_upgrades()) or self._runtime.is_faulty
 
     def _awaits_first_upgrades(self) -> bool:
@@ -132,6 +137,7 @@ class Router:
     def update(self) -> None:
         """Follow a `Roster.update`."""
         self.wake()
+        self._update_shortcuts()
         is_local = self.is_local
         if self._link is not None:
             self._link.update()
@@ -144,9 +150,18 @@ class Router:
             self._link.abort()
             self._link = None
 
+    def _update_shortcuts(self) -> None:
+        machine, tenure = self._machine, self._machine.extensions.tenure
+        is_serving = self._roster.is_in_force and not (self._is_closed or self._awaits_first_build())
+        self._settled_in = tenure if is_serving and machine.version >= machine.code_version else None
+        self.direct = None
+        may_overtake = self.in_flight and self._route != tenure.stamp
+        if rules.may_propose(tenure, is_serving=is_serving) and not may_overtake:
+            self.direct = self._route = tenure.stamp
+
     def close(self) -> None:
         """Fail the calls that wait or are forwarded with `Stopped`. Idempotent."""
-        self._is_closed = True
+        self._is_closed, self.direct = True, None
         self.wake()
         if self._link is not None:
             self._link.abort()
@@ -183,7 +198,7 @@ class Router:
         if (is_serving and is_barred) or (not tenure.number and self._awaits_first_build()):
             return Detour.WAIT
         route = stamp if is_serving else Detour.FORWARD
-        if is_stamped and route != self._route and self._in_flight:  # It would overtake those commands.
+        if is_stamped and route != self._route and self.in_flight:  # It would overtake those commands.
             self._drain_began = min(self._drain_began, self._clock())
             return Detour.WAIT if self._clock() <= self._drain_began + _DRAIN_SECONDS else route
         return route
@@ -201,12 +216,14 @@ class Router:
 
     def _take_off(self, ticket: Ticket, route: Route) -> None:
         if ticket.is_stamped:
-            self._route, self._drain_began, self._in_flight = route, math.inf, self._in_flight + 1
+            if route != self._route:
+                self.direct = None
+            self._route, self._drain_began, self.in_flight = route, math.inf, self.in_flight + 1
 
     def land(self, ticket: Ticket) -> None:
         """Note that a command can no longer be overtaken."""
-        self._in_flight -= ticket.is_stamped
-        if not self._in_flight:
+        self.in_flight -= ticket.is_stamped
+        if not self.in_flight:
             self.wake()
 
     def explained(self, error: BaseException, ticket: Ticket) -> BaseException:

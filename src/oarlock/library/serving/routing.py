@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 from enum import Enum, auto
 from typing import Protocol, TypeVar
 
+from oarlock.errors import Busy, OutcomeUnknown
+from oarlock.library.builds.rules import may_repeat
 from oarlock.library.changes import StateChange
 from oarlock.library.serving.replies import Reply, Ticket
 from oarlock.machine.values.calls import Call
@@ -26,11 +28,25 @@ Route = int | Detour
 """The stamp with which this member proposes a command, or else the detour that it takes."""
 
 
+def is_void(error: BaseException, name: str, stamp: int) -> bool:
+    """Whether a command with a stamp has only failed because of another build, and can be submitted again."""
+    if not isinstance(error, Busy | OutcomeUnknown) or error.code != "other_build":
+        return False
+    return may_repeat(name, stamp, outcome_unknown=error.outcome_unknown)
+
+
 class Routing(Protocol):
     """Runs each call on this member if its build is in force, and forwards it otherwise."""
 
     wake: Callable[[], None]
     """Called when a command that had to wait may have a route."""
+    direct: int | None
+    """The stamp with which a command can be proposed here without asking `route_of`, if any.
+
+    It may be out of date, which only makes that command void.
+    """
+    in_flight: int
+    """The number of commands that later ones must not overtake on another route."""
 
     @property
     def obstacle(self) -> Callable[[], str]:
