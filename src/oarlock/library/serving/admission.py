@@ -31,12 +31,15 @@ from oarlock.library.serving.proposer import Proposer
 from oarlock.library.serving.reads import Reads
 from oarlock.library.serving.replies import AwaitedReply, Reply, Ticket
 from oarlock.library.serving.routing import Detour
+from oarlock.library.serving.unticketed import Unticketed
 from oarlock.library.versions.peer_code import PeerCode
 from oarlock.library.versions.rollout import Rollout
 from oarlock.machine.built_in.sessions import encode_keep_alive
 from oarlock.machine.encoding.reader import ENCODED_TAG
 from oarlock.machine.values.calls import Call, decode_call
-from oarlock.runtime.proposals import TAG_BYTES, settle
+from oarlock.machine.values.usual_calls import with_stamp
+from oarlock.machine.versions import BUILT_IN
+from oarlock.runtime.proposals import TAG_BYTES, OnDone, settle
 
 _SWITCH_SECONDS = 2.0
 """How long a command that needs a newer state machine version waits for the cluster to upgrade."""
@@ -48,6 +51,7 @@ _CLOSED = "this member is not ready for commands"
 _STARTING = "the cluster is still starting"
 _FULL = "earlier commands are still pending"
 _number = attrgetter("number")
+_BUILT_IN = BUILT_IN.encode()
 
 
 class Admission:
@@ -91,12 +95,25 @@ class Admission:
 
     def submit(self, data: bytes, decode: Decode, timeout: float) -> Awaitable[Any]:
         """Replicate a command that this process has encoded, and return its result."""
-        is_clear = self.is_open and self._peers.uniform and not self._lines and self._reads.router is None
+        router = self._reads.router
+        stamp = 0 if router is None else router.direct
+        # The commands of the built-in locks are for every build, and have no stamp.
+        entry = with_stamp(data, stamp) if stamp and not data.startswith(_BUILT_IN, 2) else data
+        is_clear = self.is_open and self._peers.uniform and not self._lines and stamp is not None
         needs_check = self._refused or (self._may_refuse and self._needs_check(data))
-        if is_clear and self._runtime.has_room() and not needs_check:
-            # Such a command neither waits nor comes back, and a ticket would be much of its cost.
+        if is_clear and entry and self._runtime.has_room() and not needs_check:
+            # Such a command does not wait and rarely comes back, and a ticket would be much of its cost.
             future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
-            self._proposer.start_local(data, MethodType(settle, future), timeout, IN_BULK)
+            on_done: OnDone
+            if router is None:
+                on_done = MethodType(settle, future)
+            else:
+                router.in_flight += 1
+                number, now = next(self._numbers), self._loop.time()
+                on_done = Unticketed(
+                    future, router, self._repeat, stamp or 0, data, decode, timeout, number, now
+                ).finish
+            self._proposer.start_local(entry, on_done, timeout, IN_BULK)
             if future.done():  # It was refused, and belongs to no group.
                 self._meter.record(decode_call(data).name, self._meter.clock(), future.exception())
             return future
@@ -105,11 +122,16 @@ class Admission:
             reply,
         )
 
-    async def call(self, ticket: Ticket, reply: AwaitedReply) -> Any:
+    def _repeat(self, ticket: Ticket, reply: AwaitedReply) -> asyncio.Task[Any]:
+        self._line_up(ticket)
+        return self._loop.create_task(self.call(ticket, reply, is_in_line=True))
+
+    async def call(self, ticket: Ticket, reply: AwaitedReply, *, is_in_line: bool = False) -> Any:
         """Do the same as `enter` for a caller in this process, and return the result that `reply` gets."""
         began = self._meter.clock()
         try:
-            self.enter(ticket)
+            if not is_in_line:
+                self.enter(ticket)
             result = await reply.outcome()
         except BaseException as error:
             self._meter.record(ticket.call.name, began, error)

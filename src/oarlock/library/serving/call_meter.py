@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.errors import DECODE_ERRORS
+from oarlock.errors import DECODE_ERRORS, Busy
 from oarlock.library.methods import Methods
 from oarlock.library.outcomes import outcome_of
 from oarlock.runtime.metrics import CALL_BOUNDS, MethodCalls
@@ -76,7 +76,8 @@ class CallMeter:
             if count == 1 or _all_call(name, commands):
                 return self.record(name, began, None, count)
         for command, request, outcome in zip(commands, requests, outcomes, strict=True):
-            if request is IN_BULK:
+            # A command that a switch of builds has made void is recorded when its repetition ends.
+            if request is IN_BULK and not (isinstance(outcome, Busy) and outcome.code == "other_build"):
                 error = outcome if isinstance(outcome, BaseException) else None
                 self.record(name_in(command[TAG_BYTES:]), began, error)
 
