@@ -199,6 +199,34 @@ async def test_a_member_hands_over_and_is_not_preferred_until_its_first_worker_c
     await until(lambda: fleet["a"].is_leader)
 
 
+async def test_the_leader_stays_if_no_voter_has_a_worker(fleet, caplog):
+    quick = {"election_timeout": 0.5, "heartbeat_interval": 0.05}
+    fleet.initial = "ab"
+    await fleet.start("ab", **quick)
+    await fleet["a"].add_member("c", fleet.url("c"), learner=True)
+    await fleet.start("c", add_self=False, **quick)  # This learner only observes.
+    await until_started(fleet.members.values())
+    for name in "ab":
+        caplog.clear()
+        starting = asyncio.create_task(fleet.make(name, shared=True, **quick).start())
+        await until(lambda: "for the data directory" in caplog.text)
+        await leave(starting)
+    raft = fleet["c"]._access.started().raft
+    term = raft.term
+    await fleet.stop("ab")
+
+    terms: dict[int, float] = {}
+
+    def has_lasting_leader() -> bool:
+        """A member that hands over does so within one election timeout."""
+        is_led = raft.term > term and raft.leader_id
+        return bool(is_led) and raft.now > terms.setdefault(raft.term, raft.now) + 4 * 0.5
+
+    await until(has_lasting_leader, SOON)
+    assert await fleet["c"].submit(Counter.add, 1) == 1
+    await fleet.start("ab", shared=True, **quick)  # Otherwise, they would wait a minute for their workers.
+
+
 async def test_sigterm_stops_a_member_cleanly_between_two_attempts(fleet, programs):
     worker, directory = programs("late"), fleet.directory / "a"
     await worker.wait_and_leave()
