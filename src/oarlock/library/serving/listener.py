@@ -235,8 +235,14 @@ class RemoteService(Service):
             is_full = True
             for each in list(self._optional):  # The client's next attempt gets one of their descriptors.
                 each.abort()
-        if is_full or self._per_host[_host_of(connection)] >= CONNECTIONS_PER_HOST_MAX:
-            raise Busy(f"it has too many connections{'' if is_full else ' from this host'}")
+        if is_full:
+            raise Busy(
+                f"it has too many connections: the limit is {CONNECTIONS_MAX:,}, or that on open files"
+            )
+        if self._per_host[_host_of(connection)] >= CONNECTIONS_PER_HOST_MAX:
+            raise Busy(
+                f"it has too many connections from this host: the limit is {CONNECTIONS_PER_HOST_MAX:,}"
+            )
 
     def closed(self, connection: Connection) -> None:
         if (timer := self._greeting.pop(connection, None)) is not None:
