@@ -27,6 +27,12 @@ def _halves_of(step: dis.Instruction) -> list[dis.Instruction]:
     ]
 
 
+def repeats_loop(code: CodeType, offset: int) -> bool:
+    """Return whether the instruction at an offset can jump back to the start of a loop."""
+    name = dis.opname[code.co_code[offset]]
+    return "JUMP_BACKWARD" in name and "NO_INTERRUPT" not in name
+
+
 def stored_attributes(code: CodeType) -> list[str]:
     """Return the attributes that a function assigns, on any object."""
     return [step.argval for step in steps_of(code) if step.opname == "STORE_ATTR"]

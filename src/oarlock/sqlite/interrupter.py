@@ -15,11 +15,11 @@ import sys
 import time
 import traceback
 from collections.abc import Callable
-from opcode import opmap
 from types import FrameType
 from typing import Any, TypeVar
 
 from oarlock.host.concurrency.threads import raise_in_thread, unpatched
+from oarlock.machine.instructions import repeats_loop
 from oarlock.sqlite.connection import Connection
 
 T = TypeVar("T")
@@ -43,8 +43,6 @@ _CLEANUP_SECONDS = 1.0
 """For how long a finalizer, or the handling of the previous exception, is spared. Either may be endless."""
 _ATTEMPTS, _ATTEMPT_SECONDS = 5, 0.001
 """How often one interrupt looks for a harmless place, and for how long the function runs in between."""
-_LOOP_ENDS = {code for name, code in opmap.items() if "JUMP_BACKWARD" in name and "NO_INTERRUPT" not in name}
-"""The instructions that repeat a loop. An asynchronous exception can arrive at these, too."""
 
 
 class Interrupted(BaseException):
@@ -144,7 +142,7 @@ def _ignore_call(frame: FrameType, event: str, argument: object) -> None:
 
 
 def _end_loop(frame: FrameType, event: str, argument: object) -> Any:
-    if event == "opcode" and frame.f_code.co_code[frame.f_lasti] in _LOOP_ENDS:
+    if event == "opcode" and repeats_loop(frame.f_code, frame.f_lasti):  # CPython itself can interrupt here.
         is_cleanup = _is_interruption(sys.exception()) or _is_in_finalizer(frame)
         if not (is_cleanup or _may_leak_lock(frame)):
             raise Interrupted
