@@ -1,0 +1,71 @@
+"""Arguments that are far too large are refused before they are checked, and such a result is explained."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import pytest
+
+import oarlock
+from oarlock.library.remote.json_calls import call_with_json
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.ports import Command
+from oarlock.machine.values.calls import encode_call
+from tests.library.remote.conftest import members as members
+from tests.polling import PATIENCE
+
+LIMIT = 4096
+TOO_LARGE = f"have more than {2 * LIMIT} bytes; the limit is {LIMIT}"
+
+
+@dataclass
+class Line:
+    amount: int
+
+
+class Endless(Line):
+    def __getattribute__(self, name: str) -> object:
+        raise MemoryError
+
+
+class Ledger(oarlock.StateMachine):
+    @oarlock.command
+    def book(self, lines: list[Line]) -> int:
+        return len(lines)
+
+    @oarlock.command
+    def export(self) -> Line:
+        return Endless(0)
+
+    @oarlock.query
+    def count(self, lines: list[Line]) -> int:
+        return len(lines)
+
+
+async def test_a_member_refuses_the_size_before_it_finds_the_mismatch(members):
+    member = await members.start(kind=Ledger, limits=oarlock.RuntimeLimits(batch_bytes_max=LIMIT))
+    async with await member.session() as session:
+        for caller in (member, session):
+            with pytest.raises(oarlock.UsageError, match=TOO_LARGE):
+                await caller.submit(Ledger.book, lines=[Line("no number")] * LIMIT)
+            with pytest.raises(oarlock.UsageError, match="does not match"):
+                await caller.submit(Ledger.book, [Line("no number")])
+            assert await caller.submit(Ledger.book, [Line(1)] * 400) == 400
+
+
+async def test_json_is_measured_before_it_is_converted_but_not_for_a_query(members):
+    await members.start(kind=Ledger, limits=oarlock.RuntimeLimits(batch_bytes_max=LIMIT))
+    client = members.connect("a", Ledger)
+    await client.wait_for_leader()
+    lines = b"[" + b",".join([b'{"amount": 1}'] * LIMIT) + b"]"
+    with pytest.raises(oarlock.UsageError, match=TOO_LARGE):
+        await call_with_json(client._access, "book", [lines[:-1]], {}, PATIENCE)
+    assert await call_with_json(client._access, "count", [lines], {}, PATIENCE) == str(LIMIT)
+
+
+def test_a_member_without_the_memory_for_a_result_says_how_to_get_past_the_command():
+    with pytest.raises(MemoryError) as raised:
+        MachineAdapter(Ledger()).apply([Command(1, 0, encode_call(Ledger.export, (), {}))], 1)
+    [note] = raised.value.__notes__
+    assert "or for its result" in note
+    assert 'skip=["1:' in note
