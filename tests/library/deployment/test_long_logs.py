@@ -93,7 +93,7 @@ async def test_the_build_in_force_replays_its_log_from_the_files(shops, before):
     assert await shops["a"].query(Till.sold) == {"Till": SALES}
 
 
-@pytest.mark.parametrize("build", ["NewTill", None])
+@pytest.mark.parametrize("build", ["NewTill", False])
 async def test_another_build_stands_by_and_takes_over_from_the_others(shops, build):
     await shops.start("abc", Till)
     await shops["a"].snapshot()
@@ -129,7 +129,9 @@ async def test_a_member_that_can_write_no_snapshot_keeps_the_log_for_its_followe
     assert shops["a"].status().first_index <= index + 1
 
 
-@pytest.mark.parametrize(("before", "after"), [("same", "same"), (None, "first"), (None, None)])
+@pytest.mark.parametrize(
+    ("before", "after"), [("same", "same"), (False, "first"), (False, False), (None, None)]
+)
 async def test_a_leader_serves_the_follower_that_it_needs_to_verify_its_replay(
     shops, monkeypatch, before, after
 ):
