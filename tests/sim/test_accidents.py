@@ -20,7 +20,7 @@ def test_each_accident_follows_more_than_one_in_eight_seeds_without_procedures()
     counts = Counter(
         plan.accident
         for plan in plans
-        if not plan.procedures and plan.parameters.workload not in ("fleet", "builds", "statements")
+        if not plan.procedures and plan.parameters.workload not in ("fleet", "builds", "edits", "statements")
     )
     assert set(counts) == set(ACCIDENTS)
     assert min(counts.values()) > counts.total() / 8

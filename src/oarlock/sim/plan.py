@@ -94,7 +94,7 @@ PROCEDURES: tuple[Procedure, ...] = get_args(Procedure)
 _RECIPES = {6: "recipes", 14: "named"}
 """The workloads with remote clients, by seed modulo 16. A fixed rule leaves the other seeds' plans alone."""
 _WITHOUT_RECIPES = ("kv", "etcd", "sessions")
-DRAWN_WORKLOADS = (*_WITHOUT_RECIPES, *_RECIPES.values(), FLEET, "builds", "statements")
+DRAWN_WORKLOADS = (*_WITHOUT_RECIPES, *_RECIPES.values(), FLEET, "builds", "edits", "statements")
 """The workloads that some seeds select."""
 
 DivergenceKind = Literal["extra_lock", "lost_locks", "extra_key", "wrong_count"]
@@ -259,7 +259,9 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
     if workload == FLEET or (workload is None and seed % 8 == 2):
         return _draw_fleet(seed)
     if workload == "builds" or (workload is None and seed % 16 == 5):
-        return _draw_builds(seed)
+        return _draw_builds(seed, "builds", (3, 3, 5))
+    if workload == "edits" or (workload is None and seed % 32 == 13):
+        return _draw_builds(seed, "edits", (3, 3, 4, 5))
     if workload == "statements" or (workload is None and seed % 32 == 28):
         return _draw_statements(seed)
     plan = _draw_plan(seed, workload or _RECIPES.get(seed % 16))
@@ -341,11 +343,11 @@ def _draw_statements(seed: int) -> Plan:
     return msgspec.structs.replace(plan, parameters=parameters, faults=tuple(faults))
 
 
-def _draw_builds(seed: int) -> Plan:
+def _draw_builds(seed: int, workload: str, sizes: tuple[int, ...]) -> Plan:
     """Draw the usual faults, for a small and short run. The workload adds the deployments."""
-    plan = _draw_plan(seed, "builds")
+    plan = _draw_plan(seed, workload)
     # The members' reports to each other make a run with five of them cost twice as much.
-    members = min(plan.parameters.members, random.Random(f"{seed}/plan/builds").choice((3, 3, 5)))
+    members = min(plan.parameters.members, random.Random(f"{seed}/plan/builds").choice(sizes))
     seconds = min(plan.parameters.safety_seconds, 8.0)
     parameters = msgspec.structs.replace(
         plan.parameters, members=members, safety_seconds=seconds, think_seconds=0.1

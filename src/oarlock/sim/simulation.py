@@ -90,6 +90,12 @@ def _builds() -> Workload:
     return BuildsWorkload()
 
 
+def _edits() -> Workload:
+    from oarlock.sim.workloads.builds.edits import EditsWorkload
+
+    return EditsWorkload()
+
+
 def _statements() -> Workload:
     from oarlock.sim.workloads.statements.workload import StatementsWorkload
 
@@ -109,6 +115,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     FLEET: SessionsWorkload,
     "recipes": _recipes,
     "builds": _builds,
+    "edits": _edits,
     "statements": _statements,
     "safeguards": _safeguards,
     "timers": _timers,

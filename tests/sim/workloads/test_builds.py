@@ -7,6 +7,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
+from oarlock.library.builds import identity
 from oarlock.library.builds import rules as build_rules
 from oarlock.library.deployment.rehearsal import Rehearsal
 from oarlock.machine.built_in.tenure import Build, Tenure
@@ -15,6 +16,7 @@ from oarlock.sim.campaigns.pool import CampaignStats
 from oarlock.sim.campaigns.worker import Outcome
 from oarlock.sim.plan import LinkQuality, Parameters, Plan, draw
 from oarlock.sim.simulation import Report, Simulation
+from oarlock.sim.workloads.builds.edits import EditsWorkload
 from oarlock.sim.workloads.builds.workload import BuildsWorkload
 from tests.raft.mutation import Mutation, broken
 from tests.revealing_seeds import FindSeed
@@ -141,3 +143,37 @@ def test_the_first_queries_of_a_new_cluster_wait_for_its_upgrades() -> None:
     plan = Plan(seed=2, parameters=replace(SMALL, clients=12, safety_seconds=0.5))
     with quiet():
         assert Simulation(plan, workload=workload).run().failure is None
+
+
+def edit(builds: list[str], seed: int, members: int = 3) -> Report:
+    """Deploy some edits without ``build=``."""
+    plan = Plan(seed=seed, parameters=replace(SMALL, workload="edits", members=members))
+    with quiet():
+        return Simulation(plan, workload=EditsWorkload(builds)).run()
+
+
+def test_one_seed_in_32_deploys_edits_also_with_crashes_and_lost_disks() -> None:
+    drawn = [draw(seed) for seed in range(13, 1600, 32)]
+    assert {each.parameters.workload for each in drawn} == {"edits"}
+    assert {each.parameters.members for each in drawn} == {3, 4, 5}
+    assert {"kill", "power", "lose_data"} <= {fault.kind for each in drawn for fault in each.faults}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("members", [3, 4])
+def test_an_edit_takes_no_answer_back(members: int) -> None:
+    assert edit(["first", "second"], 1, members).failure is None
+
+
+@pytest.mark.slow
+def test_all_members_execute_if_each_host_has_its_own_build() -> None:
+    report = edit(["logging", "logging"], 1)
+    assert report.failure is None
+    assert report.builds["lost hosts"] == 1
+
+
+@pytest.mark.mutations
+def test_a_bug_that_turns_the_automatic_build_off_is_caught(find_seed: FindSeed) -> None:
+    mutation = Mutation("no_automatic_build", "", identity.default_build, "return ", 'return "" and ')
+    with broken(mutation):
+        find_seed(range(60), lambda seed: "two builds" in (edit(["first", "second"], seed).failure or ""))

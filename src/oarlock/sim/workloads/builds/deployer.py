@@ -7,6 +7,7 @@ runs a build once more if the status asks for that. It never accepts a new outco
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
@@ -35,6 +36,7 @@ class Deployer:
 
     Attributes:
         builds: Those from which the reckless deployments choose. The cluster starts with the first.
+        two_at_most: Whether a third build also replaces one of the two that the hosts have.
         is_done: Whether all members are healthy, and have the final build.
         identities: The builds that have run, by what the log calls them.
         rescues: How often a build had to run once more.
@@ -52,8 +54,8 @@ class Deployer:
         self._corrected = corrected
         self.identities: dict[Build, str] = {}
         self._assigned: dict[str, str] = {}
-        self._target = builds[0]
-        self._has_begun = self._is_suspended = self.is_done = False
+        self._target = ""
+        self.two_at_most = self._has_begun = self._is_suspended = self.is_done = False
         self._stopping: dict[SimMember, int] = {}
         """The members that are being stopped cleanly, with the number of that process."""
         self._unneeded_at = self._restarted_at = 0.0
@@ -62,7 +64,7 @@ class Deployer:
 
     def build_for(self, host: str) -> str:
         """Return the build of a host's next process."""
-        return self._assigned.setdefault(host, self._target)
+        return self._assigned.setdefault(host, self._target or self.builds[0])
 
     def begin(self, cluster: Cluster) -> None:
         """Schedule the deployments. Idempotent."""
@@ -151,8 +153,26 @@ class Deployer:
 
     def deploy(self, member: SimMember, build: str, *, kill: bool) -> None:
         """Restart a member with a build. One that is down gets it when its fault ends."""
-        self._assigned[member.name] = build
+        self._restart_with(member, build, kill=kill)
         self._latest, self._restarted_at = member, member.world.now
+        if self.two_at_most:
+            self._withdraw_all_but_two(build)
+
+    def _withdraw_all_but_two(self, newest: str) -> None:
+        """Replace the rarer builds with the newest one, before a process with that one starts."""
+        members = self._cluster.members.values()
+        running = {each: self._processes[each.name].build for each in members if each.name in self._processes}
+        running = {each: build for each, build in running.items() if each.alive}
+        present = Counter([*(self.build_for(each.name) for each in members), *running.values()])
+        withdrawn = [build for build, _ in present.most_common() if build != newest][1:]
+        for member in members:
+            if self.build_for(member.name) in withdrawn:
+                self._restart_with(member, newest, kill=True)
+            elif running.get(member) in withdrawn:
+                self.restart(member)
+
+    def _restart_with(self, member: SimMember, build: str, *, kill: bool) -> None:
+        self._assigned[member.name] = build
         member.log("admin", f"gets the build {build}")
         if (loop := member.host.process) is None or not member.alive:
             return

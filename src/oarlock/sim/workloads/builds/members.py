@@ -45,7 +45,7 @@ class BuildMember(LibraryMember):
     def __init__(self, machine: StateMachine, build: str, workload: BuildMembers) -> None:
         adapter = _ReportingAdapter(machine)
         adapter.on_failed_upgrade = workload.upgrade_failed
-        name = build.partition("/")[0] if workload.has_builds else ""
+        name = workload.name_of(build, adapter)
         super().__init__(adapter, lambda _: None, is_comparable=False, build=name)
         self.adapter.backend.open(None, is_new=True)
         self.host = running_host()
@@ -165,6 +165,10 @@ class BuildMembers(ABC):
     def make_process(self, machine: StateMachine, build: str) -> BuildMember:
         return BuildMember(machine, build, self)
 
+    def name_of(self, build: str, adapter: MachineAdapter) -> str:
+        """Return the name under which a member runs a build, or "" for none."""
+        return build.partition("/")[0] if self.has_builds else ""
+
     def member_started(self, member: SimMember) -> None:
         if member.runtime is not None:
             member.spawn(self.processes[member.name].run(member, member.runtime))
@@ -177,6 +181,10 @@ class BuildMembers(ABC):
         """Return the build that is in force at a member's applied index."""
         tenure = process.tracker.tenure
         return self.deployer.identities[Build(tenure.build, tenure.sources)]
+
+    def are_alike(self, one: str, other: str) -> bool:
+        """Whether two builds may both execute an entry."""
+        return one == other
 
     def applied(self, process: BuildMember) -> None:
         """Note that a member has applied an entry."""
@@ -208,7 +216,7 @@ class BuildMembers(ABC):
             return
         if command.index <= tracker.inherited_at and tracker.tenure.build == tracker.own.name:
             build = self.in_force(process)  # `check` demands the effect that this build would have had.
-        if (first := self.executed_by.setdefault(command.index, build)) != build:
+        if not self.are_alike(first := self.executed_by.setdefault(command.index, build), build):
             raise AssertionError(f"two builds have executed index {command.index}: {first} and {build}")
         if (stamp := decode_call(command.data).tenure) != tracker.tenure.stamp:
             raise AssertionError(

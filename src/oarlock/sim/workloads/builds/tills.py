@@ -5,7 +5,10 @@ All of them answer in euros. So an answer is wrong if an upgrade has not run yet
 
 from __future__ import annotations
 
+import logging
+
 from oarlock.machine import StateMachine, command, query, upgrade
+from oarlock.sim.workloads.library_member import running_host
 
 OPENING_TOTAL = 1
 """An empty till would look the same in every unit."""
@@ -91,6 +94,29 @@ class StrictTill(MillsTill, version=3):
         super().restore(state)
 
 
+class LoggingTill(Till):
+    """A harmless edit, whose command names its host. Each host therefore has its own checksum of it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.host = running_host()
+
+    @command
+    def pay(self, payment: int) -> int:
+        logging.getLogger("till").debug("%s takes the payment %d", self.host, payment)
+        return super().pay(payment)
+
+
+class CheckingTill(Till):
+    """A harmless edit, which is the same on all hosts."""
+
+    @command
+    def pay(self, payment: int) -> int:
+        if payment < 0:
+            raise ValueError("a payment has no negative number")
+        return super().pay(payment)
+
+
 TILLS: dict[str, type[Till]] = {
     "first": Till,
     "first/reworded": RewordedTill,
@@ -103,15 +129,21 @@ TILLS: dict[str, type[Till]] = {
 }
 SOUND = [build for build, till in TILLS.items() if till not in (FragileTill, StrictTill)]
 """The builds that work with any state that is not too new for them, in the order of their versions."""
+HARMLESS: dict[str, type[Till]] = {
+    "first": Till,
+    "first/reworded": RewordedTill,
+    "logging": LoggingTill,
+    "checking": CheckingTill,
+}
+"""Edits that change no answer, so that any mixture of them may execute."""
 
 # A member computes no checksums of Oarlock's own code, so it would not notice that an edit changes the fee.
-for _code in (Till.pay, Till, RewordedTill, EditedTill):
+for _code in (*TILLS.values(), *HARMLESS.values(), Till.pay, LoggingTill.pay, CheckingTill.pay):
     _code.__module__ = "simulated_program"
 
 
-def obstacle(build: str, state: Till, version: int) -> str:
+def obstacle(till: type[Till], state: Till, version: int) -> str:
     """Return why a build cannot take over a state, in words that its member has to use, or ""."""
-    till = TILLS[build]
     if version > till.VERSION:
         return f"was migrated to version {version}"
     if till is FragileTill and version < till.VERSION and state.payment % ROUND_PAYMENT:

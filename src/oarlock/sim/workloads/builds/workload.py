@@ -6,6 +6,7 @@ whether it still holds, and where it belongs in the order of the calls.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -34,8 +35,9 @@ _STALL_SHARE = 0.4
 class BuildsWorkload(BuildMembers):
     """Implements `oarlock.sim.workloads.workload.Workload`."""
 
-    def __init__(self) -> None:
-        super().__init__(TILLS)
+    def __init__(self, tills: Mapping[str, type[Till]] = TILLS) -> None:
+        super().__init__(tills)
+        self.tills = tills
         self._payments = 0
         self._tenure_on: dict[str, int] = {}
         self._ledger: dict[int, tuple[int, int]] = {}
@@ -46,9 +48,9 @@ class BuildsWorkload(BuildMembers):
 
     def applied(self, process: BuildMember) -> None:
         # Only a build that has been in force can ever be needed to run once more.
-        if process.tracker.tenure.number > self.tenures:
+        if process.tracker.tenure.number > self.tenures and process.tracker.tenure.build:
             build = self.in_force(process)
-            if why := _obstacle(build, process):
+            if why := self._obstacle(build, process):
                 raise AssertionError(f"{build} has come into force, but cannot work with the state ({why})")
         if process.runtime is not None and process.tracker.tenure.number > self._tenure_on.get(
             process.host, 0
@@ -58,6 +60,9 @@ class BuildsWorkload(BuildMembers):
             if not process.tracker.tenure.is_paused and self._payments % 2:
                 process.member.spawn(self._pay_at_once(process, self._payments))
         super().applied(process)
+
+    def _obstacle(self, build: str, process: BuildMember) -> str:
+        return obstacle(self.tills[build], cast(Till, process.machine), process.adapter.version)
 
     async def _pay_at_once(self, process: BuildMember, payment: int) -> None:
         """Call between two steps of a switch, which a client's request hardly ever hits."""
@@ -96,11 +101,11 @@ class BuildsWorkload(BuildMembers):
         return call.returned is not None
 
     async def final(self, client: Client) -> None:
-        await self._read_everywhere(client)
+        await self.read_everywhere(client)
         if client.random.random() < _STALL_SHARE:
             client.drained = lambda: 1  # The second deployment gets a time limit of its own.
             await self._stall(client)
-            await self._read_everywhere(client)
+            await self.read_everywhere(client)
 
     async def _stall(self, client: Client) -> None:
         configuration, members = client.cluster.configuration(), client.cluster.participants()
@@ -109,23 +114,22 @@ class BuildsWorkload(BuildMembers):
         majority = voters[: len(voters) // 2 + 1]
         if majority == voters:
             return
-
-        async def pay() -> None:
-            while True:
-                self._payments += 1
-                if self._payments % ROUND_PAYMENT and await self._call(
-                    client, (self._payments,), voters[-1].name
-                ):
-                    return
-                await client.think()
-
+        pay = partial(self.pay_at, client, voters[-1].name)
         await pay()
-        reasons = {build: _obstacle(build, self.processes[voters[-1].name]) for build in TILLS}
+        reasons = {build: self._obstacle(build, self.processes[voters[-1].name]) for build in TILLS}
         build = client.random.choice([each for each in ("first", "fragile", "strict") if reasons[each]])
         await stall_deployment(self, client, majority, build, reasons[build], pay)
         self.build_counts["stalled deployments"] += 1
 
-    async def _read_everywhere(self, client: Client) -> None:
+    async def pay_at(self, client: Client, host: str) -> None:
+        """Return once a host has taken a payment, which the upgrade of `FragileTill` cannot convert."""
+        while True:
+            self._payments += 1
+            if self._payments % ROUND_PAYMENT and await self._call(client, (self._payments,), host):
+                return
+            await client.think()
+
+    async def read_everywhere(self, client: Client) -> None:
         while not self.deployer.is_done:
             await client.think()
         for member in client.cluster.participants():
@@ -141,7 +145,7 @@ class BuildsWorkload(BuildMembers):
     def _problem_of_ledger(self) -> str | None:
         before, paid = OPENING_TOTAL, set[int]()
         for index, (total, payment) in sorted(self._ledger.items()):
-            if total != before + TILLS[self.executed_by[index]].FEE:
+            if total != before + self.tills[self.executed_by[index]].FEE:
                 return f"the total {total} at index {index} does not continue the total {before}"
             if payment in paid:
                 return f"pay({payment}) was executed twice"
@@ -166,7 +170,3 @@ class BuildsWorkload(BuildMembers):
             later, earlier = found
             return f"linearizability: {later.what} at {later.called:.3f} s has missed {earlier.what}"
         return None
-
-
-def _obstacle(build: str, process: BuildMember) -> str:
-    return obstacle(build, cast(Till, process.machine), process.adapter.version)

@@ -1,0 +1,82 @@
+"""The `edits` workload: the ledger of the `builds` workload, whose members get no ``build=``.
+
+If no majority shares an automatic build, all members execute, and only equal logic keeps their answers right.
+So a run either has edits that change the fee, of which the hosts have at most two at a time, or any mixture
+of harmless edits. One of those gives each host a build of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from oarlock.library.builds.identity import default_build
+from oarlock.machine.adapter import MachineAdapter
+from oarlock.sim.engine.world import World
+from oarlock.sim.workloads.builds.members import BuildMember
+from oarlock.sim.workloads.builds.tills import HARMLESS, TILLS
+from oarlock.sim.workloads.builds.workload import BuildsWorkload
+from oarlock.sim.workloads.workload import Client
+
+_HARMLESS_SHARE = 0.3
+
+
+class EditsWorkload(BuildsWorkload):
+    """Implements `oarlock.sim.workloads.workload.Workload`.
+
+    Args:
+        builds: The edits to deploy, of which the cluster starts with the first. By default, the seed decides.
+    """
+
+    def __init__(self, builds: list[str] | None = None) -> None:
+        super().__init__(TILLS | HARMLESS)
+        self._wanted = builds
+        self._is_harmless = False
+
+    @contextmanager
+    def environment(self, world: World, directory: Path) -> Iterator[None]:
+        random = world.stream("edits")
+        harmless = random.sample([*HARMLESS], len(HARMLESS))
+        builds = self._wanted or (harmless if random.random() < _HARMLESS_SHARE else [*TILLS])
+        self._is_harmless = HARMLESS.keys() >= {*builds}
+        self.deployer.builds, self.deployer.two_at_most = builds, not self._is_harmless
+        yield
+
+    def name_of(self, build: str, adapter: MachineAdapter) -> str:
+        return default_build(adapter)
+
+    def corrected(self, build: str) -> str:
+        return build if self._is_harmless else super().corrected(build)
+
+    def are_alike(self, one: str, other: str) -> bool:
+        return self.tills[one].FEE == self.tills[other].FEE
+
+    def applied(self, process: BuildMember) -> None:
+        if process.tracker.tenure.number > self.tenures and not process.tracker.tenure.build:
+            self.build_counts["tenures in which all execute"] += 1
+        super().applied(process)
+
+    async def final(self, client: Client) -> None:
+        if self._is_harmless:
+            await self.read_everywhere(client)
+        else:
+            await super().final(client)
+        client.drained = lambda: 2  # The loss of a host gets a time limit of its own.
+        await self._lose_a_host(client)
+
+    async def _lose_a_host(self, client: Client) -> None:
+        """Kill a voter of the healthy cluster. The others have to go on, without a rescue."""
+        configuration, members = client.cluster.configuration(), client.cluster.participants()
+        voters = [each for each in members if configuration and configuration.is_voter(each.id)]
+        if len(voters) < 3:
+            return
+        lost, survivor = client.random.sample(voters, 2)
+        with self.deployer.suspended():
+            client.cluster.world.soon(lost.kill)
+            while lost.alive:
+                await client.think()
+            await self.pay_at(client, survivor.name)
+            client.cluster.world.soon(lost.start)
+        self.build_counts["lost hosts"] += 1
+        await self.read_everywhere(client)
