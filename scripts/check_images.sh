@@ -42,7 +42,7 @@ try_image() {
 
 make_base
 "${buildah[@]}" build --pull-never --tag oarlock --file deploy/Dockerfile .
-"${buildah[@]}" build --pull-never --tag shop --build-arg GIT_SHA=trial deploy/shop
+"${buildah[@]}" build --pull-never --tag shop deploy/shop
 
 try_image oarlock '
   [ "$(id -u)" = 999 ]
@@ -59,12 +59,11 @@ try_image oarlock '
 # Three shops would need a network between them, so one shop joins a member in its own container.
 try_image shop '
   [ "$(id -u)" = 999 ]
-  [ "$GIT_SHA" = trial ]
   python -c "import secrets; print(secrets.token_hex(32))" >/tmp/secret
   python - <<END &
 import signal, oarlock.sync, shop
 url, secret = "http://10.0.0.2:7001", open("/tmp/secret", "rb").read()
-settings = dict(join=url, peer_url=url, bootstrap_expect=1, secret=secret, build="trial")
+settings = dict(join=url, peer_url=url, bootstrap_expect=1, secret=secret)
 with oarlock.sync.Replica(shop.Shop(), name="founder", data_dir="/tmp/founder", **settings):
     signal.pause()
 END

@@ -35,7 +35,6 @@ if __name__ == "__main__":
         secret=Path(os.environ["SECRET_FILE"]).read_bytes(),
         join=os.environ["JOIN"],
         bootstrap_expect=3,
-        build=os.environ["GIT_SHA"],  # The Dockerfile sets it.
         monitor=f"http://{any_address}:7201",  # Its page /readyz has the verdict of `health()`.
     ) as replica:
         signal.signal(signal.SIGTERM, lambda *_: stopping.set())

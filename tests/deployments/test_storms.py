@@ -48,7 +48,7 @@ UPGRADES = [
 
 def upgrade(seed: int) -> None:
     old, new = UPGRADES[seed % len(UPGRADES)]
-    storm(old, upgrade_to=new, seeds=[seed], seconds=2.0)
+    storm(old, upgrade_to=new, builds=False, seeds=[seed], seconds=2.0)
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -62,7 +62,7 @@ def test_a_declared_upgrade_survives_faults(seed: int) -> None:
 )
 def test_an_undeclared_change_is_found(new: Any, message: str) -> None:
     with pytest.raises(StormFailed, match=message):
-        storm(new.__base__, upgrade_to=new, seeds=range(40), members=3, seconds=1.0, faults=[])
+        storm(new.__base__, upgrade_to=new, builds=False, seeds=range(40), members=3, seconds=1.0, faults=[])
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_an_undeclared_change_is_found(new: Any, message: str) -> None:
 )
 def test_with_builds_a_change_needs_no_declaration(old: Any, new: Any) -> None:
     checked = []
-    storm(old, upgrade_to=new, builds=True, check=checked.append, seeds=[1], members=3, seconds=2.0)
+    storm(old, upgrade_to=new, check=checked.append, seeds=[1], members=3, seconds=2.0)
     assert {type(each) for each in checked} == {new}
 
 
@@ -266,7 +266,15 @@ def test_a_planted_bug_is_found(mutation: Mutation) -> None:
         broken(mutation),
         pytest.raises(StormFailed, match=r"(switched at index|newer version).*a bug in Oarlock"),
     ):
-        storm(banks.Bank, upgrade_to=Everything, seeds=60, first_seed=first, members=3, seconds=2.0)
+        storm(
+            banks.Bank,
+            upgrade_to=Everything,
+            builds=False,
+            seeds=60,
+            first_seed=first,
+            members=3,
+            seconds=2.0,
+        )
 
 
 class Shop(Parts):

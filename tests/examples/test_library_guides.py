@@ -286,7 +286,7 @@ async def test_the_shop_puts_its_build_in_force(reader: Reader, tmp_path, monkey
     monkeypatch.setenv("GIT_SHA", "4f2a9c1")
     with closing(PortReservation()) as ports:
         place = {"name": "a", "data_dir": tmp_path / "a", "peers": f"a=http://127.0.0.1:{ports.take()}"}
-        await reader.run(examples("guide/library/deploy")[0], os=os, Shop=banks.Bank, **place)
+        await reader.run(examples("guide/library/deploy")[1], os=os, Shop=banks.Bank, **place)
         async with reader.names["replica"] as replica:
             await until(replica.health)
             assert replica.status().machine.build.in_force == "4f2a9c1"
@@ -301,10 +301,10 @@ async def test_the_till_moves_to_cents_before_its_first_command(reader: Reader) 
         def pay(self, euros: int) -> None:
             self.total += euros
 
-    async with reader.member(Till(), build="euros") as replica:
+    async with reader.member(Till()) as replica:
         await replica.submit(Till.pay, 1)
-    await reader.run(examples("guide/library/deploy")[1], oarlock=oarlock)
-    async with reader.member(till := reader.names["Till"](), build="cents") as replica:
+    await reader.run(examples("guide/library/deploy")[0], oarlock=oarlock)
+    async with reader.member(till := reader.names["Till"]()) as replica:
         await replica.submit(type(till).pay, 2)
         assert till.total == 300
 
@@ -402,18 +402,23 @@ async def test_a_storm_calls_the_bank_with_the_chosen_arguments(reader: Reader) 
     assert set() < calls <= set(product("a", "bc", range(1, 10)))
 
 
-def test_a_storm_passes_a_declared_change_and_fails_an_undeclared_one() -> None:
+def test_a_storm_passes_an_edit_and_fails_a_class_that_cannot_load_the_state() -> None:
     class Doubling(banks.Accounts):
         @oarlock.command
         def deposit(self, who: str, amount: int) -> int:
             return self._add(who, 2 * amount)
 
+    class Picky(Doubling):
+        def restore(self, money: dict[str, int]) -> None:
+            if money:
+                raise ValueError("an account has no owner")
+
     deployment = examples("guide/library/test-your-state-machine")[2]
     names = {"storm": short_storm, "BankV1": banks.Bank}
-    exec(deployment, {**names, "BankV2": banks.Limited2})
-    with pytest.raises(StormFailed, match="deposit"):
-        # Not every short run finds the change. The storm ends at the first that does.
-        exec(deployment, {**names, "BankV2": Doubling, "storm": partial(short_storm, seeds=range(40))})
+    exec(deployment, {**names, "BankV2": Doubling})
+    with pytest.raises(StormFailed, match="an account has no owner"):
+        # Not every short run has a deposit before the switch. The storm ends at the first that does.
+        exec(deployment, {**names, "BankV2": Picky, "storm": partial(short_storm, seeds=range(40))})
 
 
 @local_state

@@ -1,4 +1,4 @@
-"""Simulates the deployment of a user's new class with ``Replica(build=…)``.
+"""Simulates the deployment of a user's new class with builds.
 
 The two classes may give a command different effects. But the new one has to continue from the old one's
 snapshot and to migrate it, and each has to understand the calls that members with the other class forward.

@@ -25,6 +25,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import OarlockError, UsageError
+from oarlock.library.builds.identity import default_build
 from oarlock.machine import Machine, StateMachine
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.direct_calls import Transactional
@@ -83,7 +84,7 @@ def storm(
     machine: Callable[[], StateMachine | Machine],
     *,
     upgrade_to: Callable[[], StateMachine] | None = None,
-    builds: bool = False,
+    builds: bool | None = None,
     commands: Sequence[Asked] | None = None,
     queries: Sequence[Asked] | None = None,
     operations: Draw | None = None,
@@ -103,8 +104,9 @@ def storm(
         machine: the class, or a factory function.
         upgrade_to: a new class to deploy in a rolling upgrade, with rollbacks. Clients call the commands of
             both the old and the new class, but queries and `check` run only on the new class.
-        builds: whether that upgrade uses ``Replica(build=…)``, so that the two classes may compute different
-            results. `sessions` and `atomic` then have no effect.
+        builds: whether the members of that upgrade have builds, so that the two classes may compute different
+            results. `sessions` and `atomic` then have no effect. By default, they have builds if a `Replica`
+            without ``build=`` would.
         commands: the commands to call, or None for all. If an item of `commands` is a method, its arguments
             are generated from its annotations. An item can also be a (method, function) pair, where the
             function takes a `random.Random` and returns an argument tuple.
@@ -144,7 +146,10 @@ def storm(
             f"a fresh process cannot import {machine!r}: define it at the top level of a module, or omit "
             "fresh_processes"
         )
-    made, before = _example(make, builds), None if old is None else _example(old, builds)
+    made = _example(make, bool(builds))
+    before = None if old is None else _example(old, bool(builds))
+    if builds is None:
+        builds = old is not None and _has_automatic_build(old) and _has_automatic_build(make)
     name = type(made).__name__
     asked = Operations(made, commands, queries, operations, before)
     print(f"storm: {name}, {_name_seeds(chosen)}")
@@ -199,6 +204,12 @@ def _example(make: Any, needs_snapshots: bool) -> Any:
         if needs_snapshots and not adapter.can_snapshot:
             raise UsageError(f"builds hand the state over in a snapshot, but {type(made).__name__} has none")
     return made
+
+
+def _has_automatic_build(make: Any) -> bool:
+    with closing(MachineAdapter(make())) as adapter:
+        adapter.backend.open(None, is_new=True)
+        return bool(default_build(adapter)) and adapter.can_snapshot
 
 
 def _seeds(seeds: int | Iterable[int], first: int | None) -> list[int]:
