@@ -87,7 +87,6 @@ def test_the_container_in_the_guide_listens_on_its_published_port() -> None:
 
 def test_the_shop_gets_its_variables_and_a_name_that_lists_all_members() -> None:
     needed = set(re.findall(r'environ\["(\w+)"\]', (DEPLOY / "shop/shop.py").read_text()))
-    needed -= set(re.findall(r"ENV (\w+)=", (DEPLOY / "shop/Dockerfile").read_text()))
     for member in yaml.safe_load((DEPLOY / "shop/compose.yaml").read_text())["services"].values():
         assert member["environment"].keys() == needed
         assert member["environment"]["JOIN"] == f"http://{member['networks']['default']['aliases'][0]}:7001"
