@@ -256,12 +256,7 @@ class Replica(ClusterHandle[M]):
             address=address if secret is None else address._replace(tls=True),
             secrets=None if secret is None else Secrets.of(secret),
             certificates=(tls or Certificates()).absolute(),
-            config=_core_config(
-                election_timeout,
-                heartbeat_interval,
-                lease_reads=lease_reads,
-                may_batch=serve is not None and not shared,
-            ),
+            config=_core_config(election_timeout, heartbeat_interval, lease_reads=lease_reads),
             monitor=pages,
             own=MemberAttributes(
                 # A stored priority would make the others hand the leadership back.
@@ -523,13 +518,7 @@ class Replica(ClusterHandle[M]):
             raise UsageError(f"{error}. {advice}") from None
 
 
-def _core_config(
-    election_timeout: float | None, heartbeat_interval: float, *, lease_reads: bool, may_batch: bool
-) -> Config:
-    """Return the settings of the core. With `may_batch`, an unwatched follower applies in batches.
-
-    A follower with a database always does, which `Assembly` decides, because it knows the state machine.
-    """
+def _core_config(election_timeout: float | None, heartbeat_interval: float, *, lease_reads: bool) -> Config:
     return Config(
         id=1,
         election_timeout=ELECTION_TIMEOUT if election_timeout is None else election_timeout,
@@ -538,7 +527,7 @@ def _core_config(
         commit_delay=COMMIT_DELAY,
         clock_interval=CLOCK_INTERVAL,
         spare_interval=SPARE_INTERVAL,
-        unwatched_interval=UNWATCHED_INTERVAL if may_batch else 0.0,
+        unwatched_interval=UNWATCHED_INTERVAL,
         early_bytes_max=EARLY_BYTES_MAX,
         lease_reads=lease_reads,
         clock_step=clock_step(),

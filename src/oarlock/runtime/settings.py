@@ -22,7 +22,7 @@ The fixed overhead of one message, including the disk write and the reply, is ab
 fifty entries.
 """
 UNWATCHED_INTERVAL = 0.025
-"""The value that members with network clients or with a database use for `Config.unwatched_interval`."""
+"""The value that the runtime uses for `Config.unwatched_interval`."""
 ELECTION_TIMEOUT = 0.5
 PAUSE_TOLERANCE = 6.0
 """Covers a pause of five seconds, and the time that a busy process then needs to send a heartbeat."""
