@@ -10,7 +10,7 @@ from oarlock.errors import UsageError
 from oarlock.raft.config import Config
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, ChangeMembership, Propose, ReadIndex
 from oarlock.raft.raft import Raft
-from oarlock.raft.send_policy import LARGE_COMMIT
+from oarlock.raft.send_policy import LARGE_COMMIT, LARGE_COMMIT_BYTES
 from oarlock.raft.types import Change
 from tests.raft.alone import established, sent
 
@@ -64,6 +64,14 @@ def test_a_large_commit_is_announced_at_once(count: int, told: list[int]) -> Non
     raft.propose([b"a"] * count, raft.now)
     sent(raft)
     assert commits(commit(raft)) == dict.fromkeys(told, 2 + count)
+
+
+@pytest.mark.parametrize(("size", "told"), [(LARGE_COMMIT_BYTES // 4, []), (LARGE_COMMIT_BYTES // 2, [2, 3])])
+def test_a_commit_of_many_bytes_is_announced_at_once(size: int, told: list[int]) -> None:
+    raft = leader()
+    raft.propose([bytes(size)] * 2, raft.now)
+    sent(raft)
+    assert commits(commit(raft)) == dict.fromkeys(told, 4)
 
 
 def test_a_follower_learns_at_once_that_its_own_command_is_committed() -> None:

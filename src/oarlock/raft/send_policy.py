@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 LARGE_COMMIT = 200
 """If the commit index advances by this many entries, the leader sends it immediately. Followers then apply
 the entries in parallel with the leader, so that their next acknowledgement is not delayed."""
+LARGE_COMMIT_BYTES = 16 << 10
+"""The same holds for entries of this total size, because records take longer to apply than small commands."""
 SMALL_BATCH = 50
 """Below this many entries, the fixed cost of a message or a transaction exceeds the cost of the entries."""
 
@@ -77,6 +79,7 @@ class SendPolicy:
             and raft.now < self._commit_due
             and raft.log.commit_index - progress.commit_sent < LARGE_COMMIT
             and progress.commit_sent >= progress.awaited_index
+            and raft.log.bytes_between(progress.commit_sent + 1, raft.log.commit_index) < LARGE_COMMIT_BYTES
         )
         self._commit_delayed |= delays
         return delays
