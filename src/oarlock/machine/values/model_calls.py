@@ -26,8 +26,12 @@ from oarlock.machine.encoding.unordered_checksum import Defaults
 from oarlock.machine.evolution.placement import fits
 from oarlock.machine.values.gate import Passed
 
-_KEPT_MAX, _KEPT_BYTES_MAX = 2048, 2048
-"""The number of calls whose arguments wait to be applied, and the size of each."""
+_KEPT_MAX, _KEPT_BYTES_MAX = 32, 2048
+"""The number of calls whose arguments wait to be applied, and the size of each.
+
+Python collects garbage whenever a few hundred more objects exist than before. More waiting copies would cause
+collections even if the state does not grow, and those cost more than validating the arguments again.
+"""
 _LAST_FIELDS = 0, False, True
 _TAIL = encode_value(_LAST_FIELDS)[1:]
 _DETAILS: Any = list[Details | None] | None
