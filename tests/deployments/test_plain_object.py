@@ -150,7 +150,7 @@ def end_with(cluster: Deployment, state: tuple[int, list[str]]) -> None:
 
 
 def test_a_new_attribute_that_commands_fill_during_the_rollout_is_the_same_on_all(tmp_path: Path) -> None:
-    with Deployment(tmp_path, kill=False) as cluster:
+    with Deployment(tmp_path, kill=False, build=False) as cluster:
         cluster.start("abc", partial(comparing_after, tmp_path / "signal", Visits))
         cluster.submit("a", Visits.visit, "early")
         for name in "cab":
@@ -168,7 +168,7 @@ class Doubled(Visits):
 
 
 def test_changed_logic_that_leaves_three_states_during_the_rollout_ends_with_one(tmp_path: Path) -> None:
-    with Deployment(tmp_path, kill=False) as cluster:
+    with Deployment(tmp_path, kill=False, build=False) as cluster:
         cluster.start("abc", partial(comparing_after, tmp_path / "signal", Visits))
         for name in "cab":
             cluster.submit(name, Visits.visit, name)
@@ -180,7 +180,7 @@ def test_changed_logic_that_leaves_three_states_during_the_rollout_ends_with_one
 
 def test_a_canary_is_not_followed_while_a_voter_with_the_majority_s_state_is_down(tmp_path: Path) -> None:
     old, new = (partial(comparing_after, tmp_path / "signal", each) for each in (Visits, Doubled))
-    with Deployment(tmp_path, kill=False) as cluster:
+    with Deployment(tmp_path, kill=False, build=False) as cluster:
         cluster.start("abc", old)
         cluster.submit("c", Visits.visit, "early")
         cluster.deploy("c", new)
@@ -207,7 +207,7 @@ class StampedAndDoubled(Stamped, Doubled):
 
 def test_a_changed_command_that_has_not_run_explains_no_difference(tmp_path: Path) -> None:
     old, new = (partial(comparing_after, tmp_path / "signal", each) for each in (Stamped, StampedAndDoubled))
-    with Deployment(tmp_path, kill=False) as cluster:
+    with Deployment(tmp_path, kill=False, build=False) as cluster:
         cluster.start("abc", old)
         cluster.submit("a", Stamped.stamp)
         states = cluster.ask_all(Visits.read)
@@ -225,7 +225,7 @@ def unwilling() -> WithGuests:
 
 def test_a_member_keeps_its_state_if_the_one_with_the_older_attribute_offers_none(tmp_path: Path) -> None:
     def waits_in(call: tuple[Any, ...], state: tuple[int, list[str]]) -> None:
-        with Deployment(tmp_path / call[0], kill=False) as cluster:
+        with Deployment(tmp_path / call[0], kill=False, build=False) as cluster:
             signal = cluster.directory / "signal"
             cluster.start("abc", partial(comparing_after, signal, Visits))
             for name, make in (("c", unwilling), ("a", WithGuests)):
@@ -244,7 +244,7 @@ def test_a_member_keeps_its_state_if_the_one_with_the_older_attribute_offers_non
 
 
 def test_a_member_that_does_not_know_the_age_of_its_new_attribute_is_not_followed(tmp_path: Path) -> None:
-    with Deployment(tmp_path, kill=False) as cluster:
+    with Deployment(tmp_path, kill=False, build=False) as cluster:
         cluster.start("abc", Visits)
         for step in ("early", "c", "c"):
             cluster.submit("c", Visits.visit, step)
@@ -495,7 +495,7 @@ class Fractions(Visits):
 
 
 def test_a_canary_whose_snapshot_the_old_code_cannot_read_is_rolled_back(tmp_path: Path) -> None:
-    with Deployment(tmp_path, kill=False) as cluster:
+    with Deployment(tmp_path, kill=False, build=False) as cluster:
         cluster.start("abc", Visits)
         cluster.deploy("c", Fractions)
         cluster.submit("c", Visits.visit, "ann")
@@ -521,7 +521,7 @@ class Mistaken(Plain):
 
 
 def test_a_canary_without_snapshots_is_rolled_back_although_its_results_differed(tmp_path: Path) -> None:
-    with Deployment(tmp_path, kill=True) as cluster:
+    with Deployment(tmp_path, kill=True, build=False) as cluster:
         cluster.start("abc", Plain)
         cluster.submit("c", Plain.add, 0)
         cluster.deploy("c", Mistaken)

@@ -7,8 +7,16 @@ from importlib import import_module
 
 import pytest
 
+from oarlock import SqliteMachine
+from oarlock.batteries import Dict
+from oarlock.library.builds.identity import BuildIdentity, default_build, identify_build
 from oarlock.library.consistency.checked_machine import CheckedMachine
+from oarlock.library.named.state.structures import Structures
+from oarlock.library.no_state import NoState
+from oarlock.library.versions.code_identity import survey_code
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.built_in.tenure import AUTOMATIC
+from tests.library.fleet import Counter
 
 SHOP = """
 import oarlock
@@ -56,3 +64,72 @@ def test_a_module_counts_if_the_class_uses_it(tmp_path, monkeypatch, outside, in
     finally:
         for name in ("kiosk", "kiosk.shop", "kiosk.prices"):
             sys.modules.pop(name, None)
+
+
+BANK = """
+import oarlock, pydantic
+FEE = 1
+
+class Payment(pydantic.BaseModel):
+    who: str = pydantic.Field(max_length=9)
+
+    @pydantic.field_validator("who")
+    @classmethod
+    def tidy(cls, who: str) -> str:
+        return who.strip()
+
+class Bank(oarlock.StateMachine):
+    total: int = 0
+
+    def __init__(self) -> None:
+        self.prices = {"oar": 5}
+
+    @oarlock.command
+    def pay(self, payment: Payment) -> int:
+        self.total += self.prices["oar"] - FEE  # a comment
+        return self.total
+
+    @oarlock.query
+    def read(self) -> int:
+        return self.total + 0
+"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "difference"),
+    [
+        ("a comment", "another one\n", ""),
+        ("\n", "\r\n", ""),
+        ("total + 0", "total + 1", ""),
+        ("def read(self)", "def show(self, digits: int = 2)", ""),
+        ("FEE = 1", "FEE = 2", "the command pay"),
+        ("] - FEE", "] + FEE", "the command pay"),
+        ('"oar": 5', '"oar": 6', "the setting prices"),
+        ("who.strip()", "who.lower()", "a validator"),
+        ("max_length=9", "max_length=8", "a validator"),
+        ("    total: int = 0", "    total: int = 0\n    note: str = ''", "the type of the state"),
+        ("(oarlock.StateMachine)", "(oarlock.StateMachine, version=2)", "a declaration of the class"),
+    ],
+)
+def test_what_makes_another_automatic_build(tmp_path, monkeypatch, old, new, difference) -> None:
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+
+    def identity(source: str) -> BuildIdentity:
+        (tmp_path / "edited_bank.py").write_bytes(source.encode())
+        try:
+            adapter = MachineAdapter(import_module("edited_bank").Bank())
+            return identify_build(default_build(adapter), adapter, survey_code(adapter))
+        finally:
+            del sys.modules["edited_bank"]
+
+    before, after = identity(BANK), identity(BANK.replace(old, new))
+    assert (after.difference(before.checksums) if after.build != before.build else "") == difference
+
+
+def test_only_a_program_s_own_class_of_objects_has_an_automatic_build() -> None:
+    class Database(SqliteMachine):
+        pass
+
+    machines = Counter(), NoState(), Structures(), Dict[str, int](), Database()
+    assert [default_build(MachineAdapter(each)) for each in machines] == [AUTOMATIC, "", "", "", ""]

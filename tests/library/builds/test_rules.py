@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 import pytest
 from msgspec.structs import replace
 
 from oarlock.library.builds import rules
 from oarlock.library.builds.rules import Condition, Report
-from oarlock.machine.built_in.tenure import Build, Tenure
+from oarlock.machine.built_in.tenure import AUTOMATIC, Build, Tenure
 from oarlock.raft.types import Configuration
 
 THREE, TENURE = Configuration(voters=(1, 2, 3)), Tenure(1, "A")
@@ -146,3 +148,73 @@ def test_a_second_pause_waits_for_the_outcome_of_the_first() -> None:
     assert rules.next_tenure(THREE, resumed, reports) is None
     reports[1] = replace(rehearsing, tenure=resumed)
     assert rules.next_tenure(THREE, resumed, reports) == resumed.continued(is_paused=True)
+
+
+# ---- Automatic builds
+
+FIRST = Tenure(1, AUTOMATIC, sources=1)
+OPEN = Tenure(2)
+
+
+def automatic(*sources: int, tenure: Tenure = FIRST, **fields: Any) -> dict[int, Report]:
+    """Return the reports of current members, whose source files differ whenever their builds do."""
+    report = Report(AUTOMATIC, Condition.CURRENT, tenure, 20, **fields)
+    return {
+        member: replace(report, sources=each, files=each, bytecode=each)
+        for member, each in enumerate(sources, 1)
+    }
+
+
+@pytest.mark.parametrize(
+    ("voters", "sources", "opens"),
+    [
+        (3, (1, 2, 3), True),
+        (3, (4, 2, 3), True),
+        (3, (1, 2, 2), False),
+        (3, (1, 2), False),
+        (2, (1, 2), False),
+        (4, (1, 1, 2, 2), False),
+        (4, (1, 2, 2, 3), True),
+    ],
+)
+def test_all_execute_only_if_all_voters_are_up_without_a_majority_or_a_tie(voters, sources, opens) -> None:
+    configuration = Configuration(voters=tuple(range(1, voters + 1)))
+    assert rules.must_open(configuration, FIRST, automatic(*sources), is_lasting=True) is opens
+
+
+def test_a_tie_between_equal_source_files_is_no_deployment() -> None:
+    reports = {member: replace(each, files=7) for member, each in automatic(1, 2).items()}
+    assert rules.must_open(Configuration(voters=(1, 2)), FIRST, reports, is_lasting=False)
+
+
+@pytest.mark.parametrize(("shared", "opens"), [({}, False), ({"files": 7}, True), ({"bytecode": 7}, True)])
+def test_three_edits_wait_for_their_deployment_to_go_on_but_three_hosts_do_not(shared, opens) -> None:
+    reports = automatic(1, 2, 3)
+    reports |= {member: replace(reports[member], **shared) for member in (2, 3)}
+    assert rules.must_open(THREE, FIRST, reports, is_lasting=False) is opens
+
+
+def test_an_open_tenure_ends_only_for_a_majority_that_can_write_snapshots() -> None:
+    hosts = automatic(1, 2, 3, tenure=OPEN, wants=Build(AUTOMATIC, 1))  # That wish is out of date.
+    assert rules.proposal(THREE, hosts[1], hosts, None) is None
+    failing = automatic(1, 1, 1, tenure=OPEN, lacks_snapshots=True)
+    assert rules.proposal(THREE, failing[1], failing, None) is None
+    sound = automatic(1, 1, 2, tenure=OPEN)
+    assert rules.proposal(THREE, sound[1], sound, None) == Tenure(3, is_paused=True)
+
+
+def test_an_entry_is_unclaimed_only_if_every_member_says_so() -> None:
+    waiting = replace(NEW, build=AUTOMATIC, sources=2, tenure=FIRST, awaits=FIRST, executed=10)
+    reports = {1: waiting, 2: replace(waiting, executed=14), 3: waiting}
+    assert rules.first_unclaimed(THREE, (1, 2, 3), waiting, reports) == 15
+    assert rules.first_unclaimed(THREE, (1, 2, 3, 4), waiting, reports) is None
+    assert rules.first_unclaimed(THREE, (1, 2, 3), NEW, reports | {1: NEW}) is None
+
+
+def test_a_trapped_state_is_replayed_first_by_the_majority_s_member_with_the_longest_record() -> None:
+    stuck = automatic(1, tenure=OPEN, is_stuck=True, lacks_snapshots=True)[1]
+    early = replace(NEW, build=AUTOMATIC, sources=2, tenure=FIRST, awaits=FIRST, executed=10)
+    late = replace(early, executed=18)
+    assert rules.first_unclaimed(THREE, (1, 2, 3), early, {1: early, 2: stuck, 3: stuck}) is None
+    assert rules.first_unclaimed(THREE, (1, 2, 3), early, {1: early, 2: late, 3: stuck}) is None
+    assert rules.first_unclaimed(THREE, (1, 2, 3), late, {1: early, 2: late, 3: stuck}) == 0

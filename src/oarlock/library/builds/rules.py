@@ -18,6 +18,7 @@ from oarlock.library.versions.code_rules import is_quorum
 from oarlock.machine.built_in.sessions import MANAGEMENT
 from oarlock.machine.built_in.tenure import AUTOMATIC, Build, Tenure
 from oarlock.raft.types import Configuration, NodeId
+from oarlock.runtime.divergence import agreed_value
 
 # ---- What a member may do with the log and with its state
 
@@ -154,6 +155,8 @@ class Report(msgspec.Struct, frozen=True):
     """The last index that it may have answered for, in this run or an earlier one."""
     files: int = 0
     """Its `Code.sources`."""
+    bytecode: int = 0
+    """Its `Survey.bytecode`."""
 
     @property
     def identity(self) -> Build:
@@ -279,17 +282,30 @@ def first_tenure(
     if own.identity.is_automatic and wanted is not None:
         return None  # A member with that build proposes it.
     tenure = _tenure_of(own, own.tenure)
-    return Tenure(tenure.number) if must_open(configuration, tenure, reports) else tenure
+    return Tenure(tenure.number) if must_open(configuration, tenure, reports, is_lasting=True) else tenure
 
 
-def must_open(configuration: Configuration, tenure: Tenure, reports: Reports) -> bool:
-    """Whether all members have to execute, because no automatic build could hand its state over or win."""
-    reliable = _reliable(reports)
+def must_open(configuration: Configuration, tenure: Tenure, reports: Reports, *, is_lasting: bool) -> bool:
+    """Whether all members have to execute, because no automatic build could hand its state over or win.
+
+    Args:
+        is_lasting: Whether `is_split` has been true for longer than a rolling deployment would keep it so.
+    """
     if tenure.build != AUTOMATIC:
         return False
-    executors = _in_force(_having(reliable, Condition.CURRENT), tenure)
+    executors = _in_force(_having(_reliable(reports), Condition.CURRENT), tenure)
     if executors and all(each.lacks_snapshots for each in executors.values()):
         return True
+    # Different edits, as in a deployment beside a canary, may well give different answers.
+    files = {member: each.files for member, each in reports.items()}
+    bytecode = {member: each.bytecode for member, each in reports.items()}
+    is_one_program = any(agreed_value(configuration, each) is not None for each in (files, bytecode))
+    return (is_one_program or is_lasting) and is_split(configuration, tenure, reports)
+
+
+def is_split(configuration: Configuration, tenure: Tenure, reports: Reports) -> bool:
+    """Whether all voters are up with automatic builds, none of which has a majority."""
+    reliable = _reliable(reports)
     voters = {member: reliable[member] for member in configuration.voters if member in reliable}
     if len(voters) < len(configuration.voters) or not _are_automatic(voters):
         return False
@@ -333,11 +349,16 @@ def _is_candidate(configuration: Configuration, own: Report, reports: Reports) -
 
 
 def proposal(
-    configuration: Configuration, own: Report, reports: Reports, rehearsed_in: Tenure | None
+    configuration: Configuration,
+    own: Report,
+    reports: Reports,
+    rehearsed_in: Tenure | None,
+    *,
+    is_split_lasting: bool = False,
 ) -> Tenure | None:
     """Return the tenure that a current member proposes after the first one, if any."""
     tenure, is_in_force = own.tenure, own.tenure.allows(own.identity)
-    if must_open(configuration, tenure, reports):
+    if must_open(configuration, tenure, reports, is_lasting=is_split_lasting):
         return Tenure(tenure.number + 1)
     if _is_candidate(configuration, own, reports):
         is_ready = not own.is_unmigrated or is_rehearsed(tenure, rehearsed_in)

@@ -282,7 +282,9 @@ class BuildTracker:
     def _enter(self, before: Tenure, index: int) -> None:
         if self._is_rewinding:
             return
-        self.custody = rules.custody_in(self.tenure, index, self.own, before, self.custody)
+        # A member that has no use for a new cluster's first build gets its snapshot at the next switch.
+        if before.number or not (self.tenure.build == AUTOMATIC and self._adapter.is_unused):
+            self.custody = rules.custody_in(self.tenure, index, self.own, before, self.custody)
         if self.is_in_force:
             self.backlog = 0
         self._note_tenure()

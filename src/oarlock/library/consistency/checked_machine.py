@@ -95,7 +95,7 @@ class CheckedMachine:
     ) -> None:
         self.adapter = adapter
         survey = survey_code(adapter)
-        self.code = survey.code
+        self.code, self.bytecode = survey.code, survey.bytecode
         identity = identify_build(build or "", adapter, survey)
         self.tracker = BuildTracker(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
         may_execute = (lambda index: True) if build is None else self.tracker.may_execute

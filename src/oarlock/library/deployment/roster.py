@@ -22,6 +22,8 @@ _CONNECT_SECONDS = 2.0
 """For how long after this member's start a member that is not connected may still turn out to be running."""
 _UPGRADE_SECONDS = 300.0
 """How long the report of a connected member counts while an upgrade may be blocking its event loop."""
+_SPLIT_SECONDS = 30.0
+"""How long a rolling deployment may take from one member's start to the next one's stop."""
 _FAILURE_LENGTH_MAX = 2000
 
 
@@ -58,6 +60,7 @@ class Roster:
         self.runtime, self.tracker, self._machine = table.runtime, machine.tracker, machine
         self._clock = asyncio.get_running_loop().time
         self._started_at = self._unsettled_until = self._clock()
+        self._split_since = math.inf
         self.announcements: dict[NodeId, Announcement] = {}
         self.reports: dict[NodeId, Report] = {}
         self.leaving: list[NodeId] = []
@@ -102,6 +105,10 @@ class Roster:
         """Whether the others have had time to report anew, if a member with pending upgrades was lost."""
         return self._clock() >= self._unsettled_until
 
+    @property
+    def is_split_lasting(self) -> bool:
+        return self._clock() >= self._split_since + _SPLIT_SECONDS
+
     def silent(self) -> list[NodeId]:
         """Return the members without a report that may be running all the same."""
         is_early = self._clock() < self._started_at + _CONNECT_SECONDS
@@ -127,6 +134,8 @@ class Roster:
         wanted = rules.wanted_build(self.runtime.configuration, reports)
         reports[own_id] = replace(self.own, wants=wanted, rehearsed_in=self.rehearsed_in)
         self.announcements = {own_id: self._announcement(self.own)} | column.current
+        is_split = rules.is_split(self.runtime.configuration, self.tracker.latest, reports)
+        self._split_since = min(self._split_since, self._clock()) if is_split else math.inf
         self.servers = rules.best_servers(reports)
         column.describe = lambda peer: self.announcements[own_id]
         column.announce()
@@ -155,6 +164,7 @@ class Roster:
             lacks_snapshots=self._machine.lacks_snapshots,
             executed=self._last_executed() if tracker.own.is_automatic else 0,
             files=self._machine.code.sources,
+            bytecode=self._machine.bytecode,
         )
 
     def _last_executed(self) -> int:

@@ -53,10 +53,11 @@ class Switch:
             return
         if own.condition is not Condition.CURRENT or own.tenure != self._tracker.tenure:
             return
-        rehearsed_in = self._roster.rehearsed_in
+        rehearsed_in, is_lasting = self._roster.rehearsed_in, self._roster.is_split_lasting
+        tenure = rules.proposal(configuration, own, reports, rehearsed_in, is_split_lasting=is_lasting)
         if not own.tenure.number:
             await self._adopt_builds()
-        elif (tenure := rules.proposal(configuration, own, reports, rehearsed_in)) is not None:
+        elif tenure is not None:
             is_due = rules.successor(configuration, own.tenure, reports) is not None
             if not (is_due and tenure.is_paused) or await self._can_hand_over():
                 await self._submit(encode_tenure(tenure))

@@ -91,6 +91,8 @@ class Survey(NamedTuple):
     """
     validators: int = 0
     """Like `upgrades`, for what Pydantic does to arguments and stored values, which no command names."""
+    bytecode: int = 0
+    """A checksum of all commands that no setting and no named constant changes."""
 
 
 def survey_code(adapter: MachineAdapter) -> Survey:
@@ -124,6 +126,7 @@ def survey_code(adapter: MachineAdapter) -> Survey:
         _names_in(found, set_of([*logic_roots.values(), *upgrade_roots])),
         _bodies(found, body_roots),
         crc32(ascii((sorted(sums[root] for root in validator_roots), constraints)).encode()),
+        crc32(ascii(sorted(_checksums(found, _body_of, logic_roots.values()).values())).encode()),
     )
 
 
