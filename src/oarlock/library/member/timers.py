@@ -116,6 +116,8 @@ class TimerTask:
     async def _take_turn(self) -> None:
         await self._host.barrier()
         self._read_at = self._fired = None
+        self._durations.clear()  # The last one may have included the outage that ended the previous turn.
+        self._rested_at = -math.inf
         self._reset_pause()
         while self._is_active():
             began = self._clock()
