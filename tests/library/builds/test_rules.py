@@ -174,12 +174,17 @@ def automatic(*sources: int, tenure: Tenure = FIRST, **fields: Any) -> dict[int,
         (3, (1, 2), False),
         (2, (1, 2), False),
         (4, (1, 1, 2, 2), False),
+        (4, (2, 2, 3, 3), False),
         (4, (1, 2, 2, 3), True),
     ],
 )
 def test_all_execute_only_if_all_voters_are_up_without_a_majority_or_a_tie(voters, sources, opens) -> None:
     configuration = Configuration(voters=tuple(range(1, voters + 1)))
     assert rules.must_open(configuration, FIRST, automatic(*sources), is_lasting=True) is opens
+
+
+def test_a_lost_voter_of_a_joint_configuration_makes_no_split() -> None:
+    assert not rules.is_split(Configuration(voters=(1, 2, 3), outgoing=(1, 2, 4)), FIRST, automatic(2, 1, 1))
 
 
 def test_a_tie_between_equal_source_files_is_no_deployment() -> None:

@@ -307,12 +307,13 @@ def is_split(configuration: Configuration, tenure: Tenure, reports: Reports) -> 
     """Whether all voters are up with automatic builds, none of which has a majority."""
     reliable = _reliable(reports)
     voters = {member: reliable[member] for member in configuration.voters if member in reliable}
-    if len(voters) < len(configuration.voters) or not _are_automatic(voters):
+    if configuration.outgoing or len(voters) < len(configuration.voters) or not _are_automatic(voters):
         return False
     if any(is_quorum(configuration, _with_build(voters, each.identity)) for each in voters.values()):
         return False
     # Every deployment to an even number of voters passes through a tie, in which any host can still be lost.
-    is_tied = 2 * len(_in_force(voters, tenure)) == len(voters)
+    builds = {each.identity for each in voters.values()}
+    is_tied = len(builds) == 2 or 2 * len(_in_force(voters, tenure)) == len(voters)
     return not is_tied or len({each.files for each in voters.values()}) == 1
 
 
