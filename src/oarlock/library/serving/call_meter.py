@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
+from operator import countOf, itemgetter
 from typing import Any
 
 import msgspec
@@ -86,4 +87,4 @@ def _all_call(name: str, commands: list[bytes]) -> bool:
     """Whether all tagged commands call one method, whose name follows the header of an array."""
     encoded = msgspec.msgpack.encode(name)
     place = slice(TAG_BYTES + 1, TAG_BYTES + 1 + len(encoded))
-    return [each[place] for each in commands].count(encoded) == len(commands)
+    return countOf(map(itemgetter(place), commands), encoded) == len(commands)
