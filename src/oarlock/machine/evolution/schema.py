@@ -25,6 +25,7 @@ from oarlock.machine.encoding.type_info import info_of
 from oarlock.machine.encoding.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
 from oarlock.machine.encoding.unordered_checksum import Defaults, checksum
 from oarlock.machine.evolution.compatibility import Problem, mismatches
+from oarlock.machine.evolution.known_fields import has_only_known_fields
 from oarlock.machine.evolution.nodes import Local, Node, Types, is_listed
 from oarlock.machine.evolution.wrapped_defaults import is_wrapped, plain_default
 
@@ -203,7 +204,9 @@ class Schema:
         self, encoded: bytes | msgspec.Raw, retired: Collection[str] = ()
     ) -> Iterator[tuple[str, Any]]:
         """Yield the name and plain value of each field that decoding would drop, unless it is retired."""
-        for each in mismatches(encoded, self.types) if self._records else ():
+        if not self._records or has_only_known_fields(encoded, self.types):
+            return
+        for each in mismatches(encoded, self.types):
             if each.problem is Problem.DROPPED and not is_listed(retired, each.label, each.field):
                 yield each.field, each.value
 
