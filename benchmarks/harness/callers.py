@@ -7,6 +7,7 @@ than a whole slice, and a slice without calls would have no rate.
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import sys
 import time
@@ -16,11 +17,14 @@ from typing import Any
 
 
 def replica_arguments(settings: str, directory: str, own: str, addresses: str) -> dict[str, Any]:
-    """Return the arguments of `Replica` for a member program's command line."""
+    """Return the arguments of `Replica` for a member program's command line, and tune the collector."""
     members = addresses.split(",")
     peers = {f"m{number}": f"http://{address}" for number, address in enumerate(members)}
     name = f"m{members.index(own)}"
-    return {"name": name, "data_dir": directory, "initial_cluster": peers, **json.loads(settings)}
+    arguments = json.loads(settings)
+    if threshold := arguments.pop("gc_threshold", None):
+        gc.set_threshold(threshold)
+    return {"name": name, "data_dir": directory, "initial_cluster": peers, **arguments}
 
 
 def blocking_requests(leads: Callable[[], bool]) -> Iterator[tuple[int, float, str]]:

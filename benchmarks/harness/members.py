@@ -32,8 +32,9 @@ SETTINGS: dict[str, dict[str, Any]] = {
     "build": {"build": "benchmark"},
     "shared": {"shared": True},
     "blocking": {"blocking": True},
+    "gc": {"gc_threshold": 20_000},
 }
-"""Arguments of `Replica`, except for `blocking`, with which the callers are threads."""
+"""Arguments of `Replica`, except that `blocking` makes the callers threads, and `gc` tunes the collector."""
 ELECTION_TIMEOUT = 600.0
 """A suspended cluster must keep its leader."""
 
