@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import io
 import logging
 import os
@@ -38,6 +39,9 @@ _log = logging.getLogger("oarlock.library")
 
 _REFUSAL_SECONDS = 1.0
 """How long the process stays alive to report a startup failure to workers."""
+_YOUNG_OBJECTS = 20_000
+"""How many new objects start a garbage collection. With Python's default of 700, the objects of concurrent
+calls survive into the oldest generation, whose collections visit the whole state."""
 
 
 def main() -> None:
@@ -61,6 +65,7 @@ def main() -> None:
     directory = Path(os.fsdecode(start.data_dir))
     if has_default_switch_interval():  # The program is imported later, so its own choice wins, too.
         sys.setswitchinterval(SHORT_SWITCH_INTERVAL)
+    gc.set_threshold(_YOUNG_OBJECTS)  # The program can change this too.
     try:
         machine: MachineAdapter | UsageError = _build(start)
     except UsageError as error:
