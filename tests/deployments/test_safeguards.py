@@ -128,7 +128,8 @@ def test_new_code_can_be_tried_on_a_copy(member: Make, tmp_path: Path) -> None:
     with pytest.raises(oarlock.IncompatibleCode, match=r"deposit at index \d+ .*: deposit\('ann', 70\)$"):
         oarlock.replay(banks.Limited(), tmp_path / "a")
     done = oarlock.replay(machine := banks.Limited2(), tmp_path / "a")
-    assert (done.commands, done.compared, done.version, machine.money) == (4, 4, 2, {"ann": 160})
+    # Besides the deposits, the log has the feature level, the build and the pause at the stop.
+    assert (done.commands, done.compared, done.version, machine.money) == (6, 6, 2, {"ann": 160})
     [snapshot] = tmp_path.glob("a/snapshots/*.snap")
     assert oarlock.replay(banks.Limited(), snapshot).commands == 0
     with pytest.raises(oarlock.IncompatibleCode, match="which Club does not have"):

@@ -105,14 +105,15 @@ async def leave_backups(fleet, shelf, count=1):
 
 
 async def test_only_changes_are_backed_up_and_a_lost_backup_is_written_again(fleet, shelf, looks):
-    await fleet.start("a", backups=shelf())
+    # A build would log a pause at each stop, which is a change.
+    await fleet.start("a", backups=shelf(), build=False)
     await looks(2)
     assert not shelf.files()
     written = [await shelf.gets(await fleet["a"].submit(Counter.add, 1)) for _ in range(3)]
     await until(lambda: shelf.files() == written[1:])
     for _ in range(2):  # The second start loads a snapshot with a later index.
         await fleet.stop("a")
-        await fleet.start("a", backups=shelf())
+        await fleet.start("a", backups=shelf(), build=False)
     await looks(15)
     assert shelf.files() == written[1:]
     written[2].write_bytes(b"")

@@ -62,7 +62,7 @@ async def raffles(*places: str) -> AsyncIterator[list[oarlock.Replica[Raffle]]]:
         peers = {name: f"http://{HOST}:{ports.take()}" for name in "abc"}
         async with AsyncExitStack() as stack:
             replicas = [
-                oarlock.Replica(Raffle(place), name=name, data_dir=None, initial_cluster=peers)
+                oarlock.Replica(Raffle(place), name=name, data_dir=None, initial_cluster=peers, build=False)
                 for name, place in zip(peers, places, strict=True)
             ]
             await asyncio.gather(*map(stack.enter_async_context, replicas))
