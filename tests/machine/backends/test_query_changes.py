@@ -360,3 +360,44 @@ def test_the_keys_of_a_lookup_are_removed_even_if_the_other_changes_stay() -> No
     adapter = member(bank := Audited())
     assert ask(adapter, prepare_query(bank, Audited.report, ("ann",), {})) == {"bob": 1, "ann": 0}
     assert (bank.balances, bank.hits) == ({"bob": 1}, 1)
+
+
+@pytest.mark.parametrize("attribute", ["index", "memo"])
+def test_a_query_may_fill_a_cache_that_commands_only_reset(attribute: str) -> None:
+    class Orders(StateMachine):
+        orders: list[str]
+        memo: dict[str, int]
+        index: dict[str, list[int]] | None
+
+        def __init__(self) -> None:
+            self.orders, self.memo, self.index = ["oar"], {"sail": 0}, None
+
+        @command
+        def add(self, item: str) -> None:
+            self.orders.append(item)
+            self.index = None
+            self.memo.clear()
+
+        def _grouped(self) -> dict[str, list[int]]:
+            groups: dict[str, list[int]] = {}
+            for place, item in enumerate(self.orders):
+                places = groups.setdefault(item, [])
+                places.append(place)
+            return groups
+
+        @oarlock.query
+        def by_index(self) -> int:
+            if self.index is None:
+                self.index = self._grouped()
+            return len(self.index["oar"])
+
+        @oarlock.query
+        def by_memo(self) -> int:
+            if "oar" not in self.memo:
+                self.memo["oar"] = len(self._grouped()["oar"])
+            return self.memo["oar"]
+
+    adapter = member(orders := Orders())
+    assert ask(adapter, prepare_query(orders, getattr(Orders, f"by_{attribute}"), (), {})) == 1
+    [warning] = adapter.backend.surprises.values()
+    assert f"{attribute}, so the members do not compare it" in warning

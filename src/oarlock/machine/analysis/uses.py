@@ -306,6 +306,11 @@ class Uses:
         steps = (place.moved(1).step for place in self._loads.get(name, ()))
         return any(step.opname in _ATTRIBUTE_LOADS and step.argval == method for step in steps)
 
+    def only_resets(self, name: str) -> bool:
+        """Whether the functions do nothing with an attribute but assign it, or call its `clear`."""
+        steps = (place.moved(1).step for place in self._loads.get(name, ()))
+        return all(step.opname in _ATTRIBUTE_LOADS and step.argval == "clear" for step in steps)
+
     def consults(self, name: str) -> bool:
         """Whether the functions may depend on what a value holds, unlike in `self.bus.publish(event)`."""
         return not all(map(_is_discarded, self._loads.get(name, ())))

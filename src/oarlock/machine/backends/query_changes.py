@@ -40,6 +40,7 @@ T = TypeVar("T")
 
 _CONTAINERS = (dict, list, set, deque)
 _ABSENT = object()
+_UNKNOWN_WRITE = "its code also changes an object in place"
 _Outline = tuple[dict[str, Any], dict[str, int]]
 """What is cheap to see of a state machine: its attributes, and the sizes of those that are containers."""
 
@@ -121,6 +122,8 @@ class QueryChanges:
         stored, shared = ([each for each in names if each not in gone] for names in (stored, shared))
         # A command that computes names could use any attribute, which is no reason to fail a query.
         named = [(path, name) for path, name in shared if self._commands_name(name)]
+        if obstacle == _UNKNOWN_WRITE:  # That object is often new, as in a cache that commands invalidate.
+            named = [(path, name) for path, name in named if not self._commands_only_reset(name)]
         for path, name in stored:
             if (path, name) not in named:
                 self._make_local(path, name)
@@ -148,9 +151,9 @@ class QueryChanges:
         restored = {each.name for each in changes if len(changes) == 1 or self._is_replaced(each)}
         for name in sorted(written - restored, reverse=True):
             values = (getattr_static(owner, name, None) for owner in self._owners.values())
-            if name == UNKNOWN or not all(map(_has_no_contents, values)):
-                return f"its code also changes {name or 'an object'} in place"
-        return ""
+            if name != UNKNOWN and not all(map(_has_no_contents, values)):
+                return f"its code also changes {name} in place"
+        return _UNKNOWN_WRITE if UNKNOWN in written else ""
 
     def _is_replaced(self, change: _Change) -> bool:
         """Whether an undo discards all that the attribute holds now."""
@@ -174,6 +177,9 @@ class QueryChanges:
     def _commands_name(self, name: str) -> bool:
         commands = self._commands
         return commands is not None and (name in commands.uses.assigned or commands.uses.mentions([name]))
+
+    def _commands_only_reset(self, name: str) -> bool:
+        return self._commands is not None and self._commands.uses.only_resets(name)
 
     def _fail(self, path: str, name: str, obstacle: str) -> None:
         problem = (
