@@ -118,10 +118,10 @@ images: ## Build the images of deploy/, and run their programs. Needs root, buil
 	scripts/check_images.sh
 
 bench: $(READY) ## Compare the library with PostgreSQL, hashicorp/raft and PySyncObj, ready members with Redis, and the server with etcd.
-	$(BIN)/python benchmarks/against_postgres.py --snapshots
-	$(BIN)/python benchmarks/library_calls.py --snapshots --load dataclass --callers 1 100 1000
+	$(BIN)/python benchmarks/against_postgres.py
+	$(BIN)/python benchmarks/library_calls.py --load pydantic --seconds 1
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check pysyncobj==0.3.17
-	$(BIN)/python benchmarks/library_calls.py --snapshots --no-hashicorp --pysyncobj --callers 1 100 1000
+	$(BIN)/python benchmarks/library_calls.py --pysyncobj
 	$(BIN)/python benchmarks/against_redis.py
 	$(BIN)/python benchmarks/against_etcd.py
 

@@ -244,21 +244,23 @@ def time_failover(fault, pauses):
         return time.monotonic() - began
 
 
-def measure_failover(rounds=5):
+FAULTS = {
+    "kill -9": lambda member: member.process.kill(),
+    "dropped packets": drop_packets,
+    "SIGSTOP": lambda member: os.kill(member.process.pid, signal.SIGSTOP),
+}
+
+
+def measure_failover(faults, pause_counts, rounds):
     new_network = 0x40000000  # CLONE_NEWNET keeps the rules away from the machine's own firewall.
     if ctypes.CDLL(None).unshare(new_network):
         raise SystemExit("cannot create a network namespace: run this as root")
     subprocess.run(("ip", "link", "set", "lo", "up"), check=True)
-    faults = {
-        "kill -9": lambda member: member.process.kill(),
-        "dropped packets": drop_packets,
-        "SIGSTOP": lambda member: os.kill(member.process.pid, signal.SIGSTOP),
-    }
-    for name, fault in faults.items():
-        for pauses in (0, 2):
+    for name in faults:
+        for pauses in pause_counts:
             times = []
             for _ in range(rounds):
-                times.append(time_failover(fault, pauses))
+                times.append(time_failover(FAULTS[name], pauses))
                 subprocess.run(("nft", "flush", "ruleset"), check=True)
             spread = f"{min(times):.2f} to {max(times):.2f}"
             print(f"{name}, after {pauses} pauses: {statistics.median(times):.2f} s ({spread})")
@@ -268,6 +270,9 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("what", choices=["writes", "jobs", "pauses", "threads", "records", "failover"])
     parser.add_argument("--seconds", type=float, default=300, help="the duration of `threads` and `records`")
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=FAULTS, help="of `failover`")
+    parser.add_argument("--pauses", nargs="+", type=int, default=[0, 2], help="how many precede a fault")
+    parser.add_argument("--rounds", type=int, default=5, help="how often each fault happens")
     arguments = parser.parse_args()
     match arguments.what:
         case "writes":
@@ -281,7 +286,7 @@ def main():
         case "records":
             count_elections(arguments.seconds, threads=0, records=RECORDS)
         case "failover":
-            measure_failover()
+            measure_failover(arguments.faults, arguments.pauses, arguments.rounds)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ packages.
 
     .venv/bin/python benchmarks/library_calls.py
     .venv/bin/python benchmarks/library_calls.py --pysyncobj --no-hashicorp
-    .venv/bin/python benchmarks/library_calls.py --load pydantic --callers 100 1000
+    .venv/bin/python benchmarks/library_calls.py --load pydantic --callers 100 1000 --seconds 1
     .venv/bin/python benchmarks/library_calls.py --callers 1 --roles leader follower --checkout ../before
 """
 

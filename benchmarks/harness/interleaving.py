@@ -2,11 +2,15 @@
 
 All clusters are started first. They then take turns in random order, and only one of them runs at a time: the
 others are suspended with SIGSTOP. A ratio compares the slices of one turn, which are seconds apart.
+
+A median ignores whatever happens in fewer than half of the slices, such as a full garbage collection. So a
+load with many records needs longer slices. The absolute figures are those of all slices together.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import math
 import os
 import random
@@ -129,6 +133,8 @@ async def compare(
 ) -> Results:
     """Measure each load on each system that can run it."""
     process_trees.adopt_shared_members()
+    # A suspended member cannot notice that this process has gone, so SIGTERM has to clean up as Ctrl-C does.
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, signal.raise_signal, signal.SIGINT)
     results: Results = {title: {name: [] for name in systems} for title in loads}
     for number in range(options.rounds):
         async with AsyncExitStack() as stack:
@@ -168,7 +174,7 @@ def total(slices: Sequence[Slice]) -> Slice:
 
 def show(results: Results, pairs: Sequence[tuple[str, str]], options: argparse.Namespace) -> None:
     """Print the figures of each system over all its slices, and the ratios of these pairs of systems."""
-    print(f"\n{machine()}; {options.rounds} rounds of {options.slices} slices of {options.seconds} s")
+    print(f"\n{machine()}; rounds: {options.rounds}; slices: {options.slices} of {options.seconds} s")
     names = [name for name in next(iter(results.values())) if any(each[name] for each in results.values())]
     pairs = [pair for pair in pairs if set(pair) <= set(names)]
     for heading, unit, value in (RATE, CPU_TIME, WAKE_UPS):
