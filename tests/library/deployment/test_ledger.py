@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import pytest
 from click.testing import CliRunner
@@ -48,7 +48,7 @@ class Servers:
         self.finds_peers = False
         self.since = 0.0
 
-    def start(self, name: str, build: str | None, records: int = 0) -> None:
+    def start(self, name: str, build: str | Literal[False] | None, records: int = 0) -> None:
         options: dict[str, Any] = {"name": name, "data_dir": name, "request_timeout": PATIENCE}
         if self.finds_peers:
             join = [self.urls[each] for each in "abc"]
@@ -58,7 +58,7 @@ class Servers:
         else:  # The later ones join through a member that stands by.
             join = [self.urls["a" if name == "d" else "d"]]
             options |= {"join": join, "peer_url": self.urls[name], "add_self": True, "max_voters": 6}
-        if build:
+        if build is not None:
             options["build"] = build
         (self.directory / f"{name}.status").write_text('{"problem": "not started"}')
         program = Path(__file__).with_name("ledger_member.py")
@@ -93,7 +93,7 @@ class Servers:
 
         insist(claims)
 
-    def deploy(self, names: str, build: str | None, number: int = signal.SIGTERM) -> None:
+    def deploy(self, names: str, build: str | Literal[False] | None, number: int = signal.SIGTERM) -> None:
         for name in names:
             if name in self.running:
                 self.stop(name, number)
@@ -224,6 +224,6 @@ def test_a_cluster_of_the_previous_release_adopts_builds_and_gives_them_up(
     servers.until("a", in_force="old")
     servers.deploy("ab", "new")
     assert servers.prices() == [OLD, NEW]
-    servers.deploy("cba", None)
+    servers.deploy("cba", False)
     assert servers.prices() == [OLD, NEW, OLD]
     assert not any(servers.status(name)["in_force"] for name in "abc")

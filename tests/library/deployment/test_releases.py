@@ -12,12 +12,13 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from oarlock.machine.built_in.tenure import AUTOMATIC
 from oarlock.server.processes import PortReservation
 from tests.library.deployment.test_ledger import NEW, OLD, Servers
 from tests.older_release import PEER_RELEASES, environment_of
@@ -33,9 +34,12 @@ BUILDS = {"old": (1, OLD), "new": (1, NEW), "cents": (2, NEW)}
 
 class MixedServers(Servers):
     machine: str
+    arguments: Mapping[str, object] = {}
+    """Replaces arguments of `Replica`, for the members that start from now on."""
 
     def start(self, name: str, build: str | None, records: int = 0) -> None:
         options = {"name": name, "data_dir": name, "build": build, "request_timeout": PATIENCE}
+        options |= self.arguments
         options["initial_cluster"] = {each: self.urls[each] for each in "abc"}
         (self.directory / f"{name}.status").write_text('{"problem": "not started"}')
         program = Path(__file__).with_name("release_member.py")
@@ -56,7 +60,9 @@ class MixedServers(Servers):
 
     def false_alarms(self) -> list[str]:
         logs = "".join(path.read_text() for path in self.directory.glob("*.log"))
-        return re.findall(r".*(?:differ|added or edited|Traceback).*", logs)
+        alarms = re.findall(r".*(?:differ|added or edited|Traceback).*", logs)
+        # A member that stands by is expected to name the edit.
+        return [each for each in alarms if not each.endswith("in the command charge")]
 
 
 @pytest.fixture(params=PEER_RELEASES)
@@ -64,20 +70,42 @@ def previous(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
     return environment_of(request.param, tmp_path_factory)
 
 
-@pytest.fixture(params=["InObjects", "InTables"])
-def servers(request: pytest.FixtureRequest, tmp_path: Path, previous: Release) -> Iterator[MixedServers]:
-    """Three members of the previous release, with the build "old"."""
+@pytest.fixture
+def unstarted(tmp_path: Path) -> Iterator[MixedServers]:
     with closing(PortReservation()) as ports:
         servers = MixedServers(tmp_path, ports)
-        servers.machine = request.param
-        try:
-            servers.on(previous).found("old")
-            servers.until_all(in_force="old", source=previous["PYTHONPATH"])
-            yield servers
-        finally:
-            for process in servers.running.values():
-                process.kill()
-                process.wait()
+        yield servers
+        for process in servers.running.values():
+            process.kill()
+            process.wait()
+
+
+@pytest.fixture(params=["InObjects", "InTables"])
+def servers(request: pytest.FixtureRequest, unstarted: MixedServers, previous: Release) -> MixedServers:
+    """Three members of the previous release, with the build "old"."""
+    unstarted.machine = request.param
+    unstarted.on(previous).found("old")
+    unstarted.until_all(in_force="old", source=previous["PYTHONPATH"])
+    return unstarted
+
+
+def test_with_default_arguments_a_cluster_is_upgraded_edited_and_rolled_back(
+    unstarted: MixedServers, previous: Release
+) -> None:
+    servers = unstarted
+    servers.machine, servers.arguments = "InObjects", {"build": None}
+    servers.on(previous).found("old")
+    servers.on(TODAY).deploy("abc", "old")
+    servers.until_all(in_force=AUTOMATIC)
+    servers.deploy("abc", "new")
+    assert servers.prices() == [OLD, NEW]
+    servers.arguments = {"build": False}
+    servers.deploy("abc", "new")
+    servers.arguments = {"build": None}
+    servers.on(previous).deploy("abc", "new")
+    servers.until_all(source=previous["PYTHONPATH"])
+    assert servers.prices() == [OLD, NEW]
+    assert not servers.false_alarms()
 
 
 def test_both_releases_run_under_one_build_name(servers: MixedServers, previous: Release) -> None:
