@@ -69,6 +69,8 @@ def test_a_module_counts_if_the_class_uses_it(tmp_path, monkeypatch, outside, in
 BANK = """
 import oarlock, pydantic
 FEE = 1
+tiers = (10, 20)
+RULES = {"round": lambda total: total // 1}
 
 class Payment(pydantic.BaseModel):
     who: str = pydantic.Field(max_length=9)
@@ -87,7 +89,7 @@ class Bank(oarlock.StateMachine):
     @oarlock.command
     def pay(self, payment: Payment) -> int:
         self.total += self.prices["oar"] - FEE  # a comment
-        return self.total
+        return RULES["round"](self.total) + tiers[0]
 
     @oarlock.query
     def read(self) -> int:
@@ -104,8 +106,10 @@ class Bank(oarlock.StateMachine):
         ("def read(self)", "def show(self, digits: int = 2)", ""),
         ("FEE = 1", "FEE = 2", "the command pay"),
         ("] - FEE", "] + FEE", "the command pay"),
+        ("// 1", "// 2", "a function that commands call indirectly"),
+        ("(10, 20)", "(10, 30)", "a table or an enum"),
         ('"oar": 5', '"oar": 6', "the setting prices"),
-        ("who.strip()", "who.lower()", "a validator"),
+        ("who.strip()", "who.lower()", "a validator, a function that commands call indirectly"),
         ("max_length=9", "max_length=8", "a validator"),
         ("    total: int = 0", "    total: int = 0\n    note: str = ''", "the type of the state"),
         ("(oarlock.StateMachine)", "(oarlock.StateMachine, version=2)", "a declaration of the class"),

@@ -187,9 +187,10 @@ def test_a_lost_voter_of_a_joint_configuration_makes_no_split() -> None:
     assert not rules.is_split(Configuration(voters=(1, 2, 3), outgoing=(1, 2, 4)), FIRST, automatic(2, 1, 1))
 
 
-def test_a_tie_between_equal_source_files_is_no_deployment() -> None:
+def test_a_tie_between_two_equal_source_files_is_no_deployment_once_it_lasts() -> None:
     reports = {member: replace(each, files=7) for member, each in automatic(1, 2).items()}
-    assert rules.must_open(Configuration(voters=(1, 2)), FIRST, reports, is_lasting=False)
+    two = Configuration(voters=(1, 2))
+    assert [rules.must_open(two, FIRST, reports, is_lasting=each) for each in (False, True)] == [False, True]
 
 
 @pytest.mark.parametrize(("shared", "opens"), [({}, False), ({"files": 7}, True), ({"bytecode": 7}, True)])
@@ -211,15 +212,6 @@ def test_an_open_tenure_ends_only_for_a_majority_that_can_write_snapshots() -> N
 def test_an_entry_is_unclaimed_only_if_every_member_says_so() -> None:
     waiting = replace(NEW, build=AUTOMATIC, sources=2, tenure=FIRST, awaits=FIRST, executed=10)
     reports = {1: waiting, 2: replace(waiting, executed=14), 3: waiting}
-    assert rules.first_unclaimed(THREE, (1, 2, 3), waiting, reports) == 15
-    assert rules.first_unclaimed(THREE, (1, 2, 3, 4), waiting, reports) is None
-    assert rules.first_unclaimed(THREE, (1, 2, 3), NEW, reports | {1: NEW}) is None
-
-
-def test_a_trapped_state_is_replayed_first_by_the_majority_s_member_with_the_longest_record() -> None:
-    stuck = automatic(1, tenure=OPEN, is_stuck=True, lacks_snapshots=True)[1]
-    early = replace(NEW, build=AUTOMATIC, sources=2, tenure=FIRST, awaits=FIRST, executed=10)
-    late = replace(early, executed=18)
-    assert rules.first_unclaimed(THREE, (1, 2, 3), early, {1: early, 2: stuck, 3: stuck}) is None
-    assert rules.first_unclaimed(THREE, (1, 2, 3), early, {1: early, 2: late, 3: stuck}) is None
-    assert rules.first_unclaimed(THREE, (1, 2, 3), late, {1: early, 2: late, 3: stuck}) == 0
+    assert rules.first_unclaimed((1, 2, 3), reports) == 15
+    assert rules.first_unclaimed((1, 2, 3, 4), reports) is None
+    assert rules.first_unclaimed((1, 2, 3), reports | {1: NEW}) is None

@@ -157,6 +157,7 @@ async def test_an_edited_command_is_not_run_again_if_a_silent_member_may_have_an
 async def test_a_deployment_corrects_a_class_whose_snapshots_fail(shops) -> None:
     await shops.start("abc", fragile_bank("old", is_corrected=False), build=None)
     assert [await deposit(shops[name]) for name in "abc"] == [100, 200, 300]
+    await until_all_execute(shops, "")
     await shops.deploy("abc", fragile_bank("new", is_corrected=True), build=None)
     await until_all_execute(shops, AUTOMATIC)
     assert [await deposit(shops[name]) for name in "abc"] == [400, 500, 600]

@@ -17,7 +17,8 @@ from typing import NamedTuple
 from zlib import crc32
 
 from oarlock.library.source_code import code_of, is_program, source_modules
-from oarlock.library.versions.code_identity import Survey, settings_of
+from oarlock.library.versions.code_identity import Survey, settings_of, text_of
+from oarlock.library.versions.indirect_code import reached_by_commands
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import file_of, globals_of, is_installed, package_of
 from oarlock.machine.backends.objects import ObjectBackend
@@ -53,7 +54,7 @@ class BuildIdentity(NamedTuple):
         commands = {f"the command {name}": each for name, each in self.commands.items() if name != SWITCH}
         described = self.inputs | commands | {"an upgrade": self.commands[SWITCH]} | self.declarations
         names = [name for name, each in described.items() if each not in other]
-        if _PYTHON in names:
+        if self.inputs[_PYTHON] not in other:
             return _PYTHON  # All bytecode differs then.
         more = f" and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else ""
         return ", ".join(names[:_NAMES_MAX]) + more or "a command or a setting that this code lacks"
@@ -95,6 +96,10 @@ def _automatic_build(adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     commands[SWITCH] = survey.upgrades
     inputs: dict[str, object] = {_PYTHON: survey.code.python, "a validator": survey.validators}
     inputs |= {f"the setting {name}": each for name, each in settings_of(adapter)}
+    with suppress(Exception):  # Looking at an object can run any code of its class.
+        functions, inputs["a table or an enum"] = reached_by_commands(adapter)
+        indirect = {*map(text_of, functions)} - survey.named_functions
+        inputs["a function that commands call indirectly"] = sorted(indirect)
     declarations: dict[str, object] = {
         "the type of the state": schema.state,
         "a declaration of the class": (declared.version, schema.retired, sorted(declared.skip)),

@@ -300,7 +300,8 @@ def must_open(configuration: Configuration, tenure: Tenure, reports: Reports, *,
     files = {member: each.files for member, each in reports.items()}
     bytecode = {member: each.bytecode for member, each in reports.items()}
     is_one_program = any(agreed_value(configuration, each) is not None for each in (files, bytecode))
-    return (is_one_program or is_lasting) and is_split(configuration, tenure, reports)
+    is_due = is_lasting or (is_one_program and len(configuration.voters) > 2)
+    return is_due and is_split(configuration, tenure, reports)
 
 
 def is_split(configuration: Configuration, tenure: Tenure, reports: Reports) -> bool:
@@ -314,7 +315,8 @@ def is_split(configuration: Configuration, tenure: Tenure, reports: Reports) -> 
     # Every deployment to an even number of voters passes through a tie, in which any host can still be lost.
     builds = {each.identity for each in voters.values()}
     is_tied = len(builds) == 2 or 2 * len(_in_force(voters, tenure)) == len(voters)
-    return not is_tied or len({each.files for each in voters.values()}) == 1
+    # But of two voters with the same files, one would stand by for ever beside the only copy of the state.
+    return not is_tied or (len(voters) == 2 and len({each.files for each in voters.values()}) == 1)
 
 
 def _awaits_outcome(build: Build, tenure: Tenure, reports: Reports) -> bool:
@@ -482,7 +484,7 @@ def awaited_tenure(reports: Reports) -> Tenure | None:
     return max(standbys, key=lambda each: each.applied).awaits
 
 
-def _is_state_trapped(reports: Reports) -> bool:
+def is_state_trapped(reports: Reports) -> bool:
     """Whether all members execute, but none that has the state can write the snapshot for the others."""
     holders = _having(reports, Condition.CURRENT).values()
     is_open = not latest_tenure(reports).build
@@ -493,7 +495,7 @@ def is_heir(configuration: Configuration, own: Report, reports: Reports) -> bool
     """Whether a member that stands by tries to replay the commands of other code with its name."""
     if own.awaits is None or own.awaits.build != own.build:
         return False
-    if own.identity.is_automatic and _is_state_trapped(reports):
+    if own.identity.is_automatic and is_state_trapped(reports):
         return True
     if awaited_tenure(reports) is None:
         return False
@@ -502,28 +504,16 @@ def is_heir(configuration: Configuration, own: Report, reports: Reports) -> bool
     return is_quorum(configuration, reports) and not has_rival and not is_too_old(own, reports)
 
 
-def first_unclaimed(
-    configuration: Configuration, members: Collection[NodeId], own: Report, reports: Reports
-) -> int | None:
-    """Return the index from which an automatic heir may also run the commands that it has edited, if any.
+def first_unclaimed(members: Collection[NodeId], reports: Reports) -> int | None:
+    """Return the index from which no member has executed an entry, so that no caller has had an answer.
 
-    Usually, that is the first entry that no member has executed, so that no caller has had an answer. If the
-    state is trapped, only new code can free it. The heir whose replay is verified furthest then goes first.
+    An automatic heir may run those commands even if it has edited them. None means that nobody can tell.
 
     Args:
-        members: All that may have executed those entries, including any that were replaced since.
+        members: All that may have executed the entries, including any that were replaced since.
     """
-    if not own.identity.is_automatic:
-        return None
-    if not _is_state_trapped(reports):
-        is_known = all(member in reports and reports[member].build == AUTOMATIC for member in members)
-        return max(each.executed for each in reports.values()) + 1 if is_known else None
-    rivals = {each.identity for each in reports.values()} - {own.identity}
-    if any(is_quorum(configuration, _with_build(reports, each)) for each in rivals):
-        return None
-    waiting = _having(reports, Condition.STANDING_BY, Condition.FAULTY).values()
-    is_first = all(each.executed <= own.executed for each in waiting if each.identity == own.identity)
-    return 0 if is_first else None
+    is_known = all(member in reports and reports[member].build == AUTOMATIC for member in members)
+    return max(each.executed for each in reports.values()) + 1 if is_known else None
 
 
 def accepting_tenure(configuration: Configuration, latest: Tenure, reports: Reports) -> Tenure | None:
@@ -582,4 +572,4 @@ def needs_state(
         return False  # Its upgrade waits until the deployment has reached that member.
     build = own.identity
     completes_majority = is_quorum(configuration, [*_with_build(_staying(reports), build), *silent])
-    return completes_majority or (latest_tenure(reports).allows(build) and not _is_state_trapped(reports))
+    return completes_majority or (latest_tenure(reports).allows(build) and not is_state_trapped(reports))

@@ -51,6 +51,7 @@ class BuildTracker:
         accepted_at: The index up to which an operator lets this member execute any build's commands.
         inherited_at: The index up to which it may replay the commands of other code with its name.
         unclaimed_from: The index from which that includes edited commands, or None.
+        any_lacks_snapshots: Whether a running member has reported that it cannot write a snapshot.
         is_manual: Whether upgrades are left to an operator, so that a build has to suit the earlier version.
         is_rehearsing: Whether upgrades are running that will be undone.
         failed_upgrade: Why their rehearsal has failed, or "".
@@ -69,9 +70,10 @@ class BuildTracker:
         self._adapter = adapter
         self._is_replay_unconfirmed = is_replay_unconfirmed
         self.last_recorded = last_recorded
-        self._identity, self.own, self.commands = identity, identity.build, identity.checksums
+        self.identity, self.own, self.commands = identity, identity.build, identity.checksums
         self.has_build = bool(self.own.name) and adapter.can_snapshot
         self.unclaimed_from: int | None = None
+        self.any_lacks_snapshots = False
         self.on_outdated: Callable[[str], None] = lambda reason: None
         self._is_outdated = False
         self.is_manual = self.is_rehearsing = self._is_rewinding = False
@@ -158,7 +160,7 @@ class BuildTracker:
         if not (self.is_unmigrated and adapter.replaced_at) or self.accepted_at or self.is_manual:
             return False
         last_run = adapter.last_run.copy()  # A worker thread may be applying commands.
-        return all(last_run.get(name, 0) <= adapter.replaced_at for name in self._identity.commands)
+        return all(last_run.get(name, 0) <= adapter.replaced_at for name in self.identity.commands)
 
     @property
     def reason(self) -> str:
@@ -171,7 +173,7 @@ class BuildTracker:
     def difference(self, tenure: Tenure) -> str:
         """Return what distinguishes this member's automatic build from that of a tenure, or ""."""
         is_other = self.own.is_automatic and tenure.build == AUTOMATIC and not tenure.allows(self.own)
-        return self._identity.difference(tenure.commands) if is_other else ""
+        return self.identity.difference(tenure.commands) if is_other else ""
 
     def note_outdated(self, is_outdated: bool) -> None:
         if is_outdated or self._is_outdated:
@@ -237,7 +239,7 @@ class BuildTracker:
         return index <= self.inherited_at and rules.may_inherit(
             self.own,
             self.tenure,
-            is_unchanged=self._identity.is_unchanged(name, self.tenure.commands),
+            is_unchanged=self.identity.is_unchanged(name, self.tenure.commands),
             is_recorded=index <= self.last_recorded(),
             is_unclaimed=self.unclaimed_from is not None and index >= self.unclaimed_from,
         )

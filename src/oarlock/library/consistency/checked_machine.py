@@ -182,6 +182,11 @@ class CheckedMachine:
         is_incomplete = bool(self.omissions) and self.adapter.backend.is_derived
         return not self.can_snapshot or bool(self.snapshot_problem) or is_incomplete
 
+    @property
+    def refuses_edits(self) -> bool:
+        """Whether edited commands have to be refused, because no build can protect them without snapshots."""
+        return self.tracker.own.is_automatic and (self.lacks_snapshots or self.tracker.any_lacks_snapshots)
+
     def _last_recorded(self) -> int:
         self.open()
         return self.replay.last
@@ -193,6 +198,8 @@ class CheckedMachine:
 
     def note_majority(self, sources: int) -> None:
         """Record whether this member is a canary, whose own results do not count after a rollback."""
+        if self.tracker.own.is_automatic and self.tracker.latest.build:
+            sources = 0  # It only executes while its build is in force, and then its results are the answers.
         self._majority_sources = sources
         if self.files is not None:
             self.files.set_canary_of(sources if sources == self._previous_sources else 0)

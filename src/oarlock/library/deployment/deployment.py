@@ -76,7 +76,7 @@ class Deployment:
         self._readiness = Readiness(self._roster)
         self._service = PeerService(frontend, self._roster)
         self._is_active, self._news, self._updated = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self._in_force = Build("")
+        self._in_force, self._has_tested = Build(""), False
         self._refetched_for: tuple[str, int] | None = None
         """The build that was in force when this member, without a state, last asked for a new snapshot."""
         self._tracker.on_change = self._roster.on_news = self._on_news
@@ -136,6 +136,7 @@ class Deployment:
                     self._catch_up,
                     self.switch.advance,
                     self._write_snapshot,
+                    self._test_snapshots,
                     self._get_state,
                     self._hand_over,
                     self._beat,
@@ -168,17 +169,18 @@ class Deployment:
         latest = self._tracker.latest
         if (latest.build, latest.sources) != self._in_force:
             self._in_force = Build(latest.build, latest.sources)
-            _log.info("%s", self._describe_tenure(latest))
+            self._log_tenure(latest)
         self._updated.set()
         self._updated.clear()
 
-    def _describe_tenure(self, tenure: Tenure) -> str:
+    def _log_tenure(self, tenure: Tenure) -> None:
         own = self._tracker.own
         if difference := self._tracker.difference(tenure):
-            return f"the build in force differs from this member's in {difference}"
-        if own.is_automatic and tenure.allows(own):
-            return "this member's build is in force" if tenure.build else "all members execute the commands"
-        return f"{describe(tenure.build)} is in force, and this member runs {describe(own.name)}"
+            _log.info("the build in force differs from this member's in %s", difference)
+        elif own.is_automatic and tenure.names(own):
+            _log.info("this member's build is in force")
+        else:
+            _log.info("%s is in force, and this member runs %s", describe(tenure.build), describe(own.name))
 
     def _is_settled(self) -> bool:
         return all(
@@ -218,6 +220,18 @@ class Deployment:
             self._roster.is_stuck = False
             self._update()
 
+    async def _test_snapshots(self) -> None:
+        """Find out whether a doubtful state has a snapshot, before a deployment comes to depend on it."""
+        machine, tracker = self._machine, self._tracker
+        if not machine.omissions:
+            self._has_tested = False
+        elif (
+            tracker.own.is_automatic and tracker.tenure.build and machine.is_verified and not self._has_tested
+        ):
+            self._has_tested = True
+            if not machine.lacks_snapshots:
+                await self._runtime.write_snapshot()
+
     async def _get_state(self) -> None:
         runtime, roster, tracker = self._runtime, self._roster, self._tracker
         is_named = tracker.latest.accepted_by == runtime.node_id and tracker.latest.build == tracker.own.name
@@ -244,7 +258,7 @@ class Deployment:
         runtime, tracker, roster = self._runtime, self._tracker, self._roster
         _, earlier = runtime.raft.configurations.at(runtime.applied_index)
         members = {*earlier.ids, *runtime.configuration.ids}
-        unclaimed = rules.first_unclaimed(runtime.configuration, members, roster.own, roster.reports)
+        unclaimed = rules.first_unclaimed(members, roster.reports)
         is_new = tracker.inherited_at <= runtime.applied_index or unclaimed != tracker.unclaimed_from
         if is_new and runtime.applied_index < index and not runtime.fetching:
             tracker.inherited_at, tracker.unclaimed_from = index, unclaimed

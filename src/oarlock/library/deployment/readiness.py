@@ -25,8 +25,8 @@ _OUTAGE_SECONDS = 1.0
 """A shorter outage may only mean that a report is on its way."""
 _LOG_SECONDS = 5.0
 """An outage is logged once its cause has stayed the same for this long."""
-_STANDBY_SECONDS = 30.0
-"""A member that stands by for longer than this may differ by accident, rather than for a deployment."""
+_DIFFERENCE_SECONDS = 30.0
+"""Code that differs for longer than this may do so by accident, rather than for a deployment."""
 _ACCEPT = (
     "If that is impossible, `oarlock replica accept-build DATA_DIR` executes the latest commands again "
     "with the new build, which may change their effects"
@@ -62,19 +62,31 @@ class Readiness:
             self._logged_refusal = refusal
             if refusal:
                 _log.error("%s", refusal)
-        self._warn_of_lasting_standby()
+        self._warn_of_lasting_difference()
 
-    def _warn_of_lasting_standby(self) -> None:
-        tracker = self._roster.tracker
-        if (difference := tracker.difference(tracker.latest)) != self._difference:
-            self._difference, self._warn_at = difference, self._clock() + _STANDBY_SECONDS
+    def _warn_of_lasting_difference(self) -> None:
+        if (difference := self._describe_difference()) != self._difference:
+            self._difference, self._warn_at = difference, self._clock() + _DIFFERENCE_SECONDS
         elif difference and self._clock() >= self._warn_at:
             self._warn_at = math.inf
-            _log.warning(
-                "this member forwards its calls, because its code differs from the build in force in %s. "
-                "Complete the deployment, or roll it back",
-                difference,
+            _log.warning("%s", difference)
+
+    def _describe_difference(self) -> str:
+        own, tracker = self._roster.own, self._roster.tracker
+        if difference := tracker.difference(tracker.latest):
+            return (
+                f"this member forwards its calls, because its code differs from the build in force in "
+                f"{difference}. Complete the deployment, or roll it back"
             )
+        if not own.identity.is_automatic or tracker.latest.build:
+            return ""
+        others = [each for each in self._roster.reports.values() if each.identity.is_automatic]
+        if other := next((each for each in others if each.sources != own.sources), None):
+            return (
+                "all members execute the commands, so an edit can take answers back, and their code differs "
+                f"in {tracker.identity.difference(other.commands)}. Make that the same on all hosts"
+            )
+        return ""
 
     def _log_if_lasting(self, outage: str) -> None:
         if outage != self._outage:
@@ -100,6 +112,11 @@ class Readiness:
         needs_state = rules.needs_state(runtime.configuration, roster.own, roster.reports, roster.silent())
         if (needs_state or roster.own.failure) and (refusal := self._own_refusal()):
             return refusal
+        if needs_state and runtime.stands_by and rules.is_state_trapped(roster.reports):
+            return (
+                "no member can write a snapshot, and this one must not replay a command that it has edited: "
+                "restart the edited members with the previous code, and then deploy again"
+            )
         if needs_state:
             name = "its build" if build.is_automatic else describe(build.name)
             return f"this member waits for the switch to {name}: do not stop another member yet"

@@ -136,6 +136,7 @@ class Roster:
         self.announcements = {own_id: self._announcement(self.own)} | column.current
         is_split = rules.is_split(self.runtime.configuration, self.tracker.latest, reports)
         self._split_since = min(self._split_since, self._clock()) if is_split else math.inf
+        self.tracker.any_lacks_snapshots = any(each.lacks_snapshots for each in reports.values())
         self.servers = rules.best_servers(reports)
         column.describe = lambda peer: self.announcements[own_id]
         column.announce()

@@ -136,7 +136,7 @@ class Components:
             machine.senders,
             on_majority=machine.note_majority,
             on_other_code=machine.note_other_code,
-            refuses_edits=lambda: machine.tracker.own.is_automatic and machine.lacks_snapshots,
+            refuses_edits=lambda: machine.refuses_edits,
         )
         features = Features(runtime, adapter, rollout, restored)
         self.frontend = frontend = Frontend(runtime, adapter, rollout, trusted, features, peers)

@@ -93,6 +93,8 @@ class Survey(NamedTuple):
     """Like `upgrades`, for what Pydantic does to arguments and stored values, which no command names."""
     bytecode: int = 0
     """A checksum of all commands that no setting and no named constant changes."""
+    named_functions: frozenset[str] = frozenset()
+    """The `text_of` each function that `Code.logic` covers."""
 
 
 def survey_code(adapter: MachineAdapter) -> Survey:
@@ -120,13 +122,15 @@ def survey_code(adapter: MachineAdapter) -> Survey:
         others=[sums[root] for root in other_roots],
         logic={name: sums[root] for name, root in logic_roots.items()},
     )
+    logical = set_of([*logic_roots.values(), *upgrade_roots])
     return Survey(
         code,
         crc32(msgspec.msgpack.encode([(version, sums[root]) for root, version in upgrade_roots.items()])),
-        _names_in(found, set_of([*logic_roots.values(), *upgrade_roots])),
+        _names_in(found, logical),
         _bodies(found, body_roots),
         crc32(ascii((sorted(sums[root] for root in validator_roots), constraints)).encode()),
         crc32(ascii(sorted(_checksums(found, _body_of, logic_roots.values()).values())).encode()),
+        frozenset(each.text for each in found if isinstance(each, _Bytecode) and found[each] & logical),
     )
 
 
@@ -356,6 +360,11 @@ def _links_of_function(function: FunctionType, bytecode: _Bytecode) -> Iterator[
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # not assigned yet
             yield Value(name, object if name == "__class__" else cell.cell_contents)
+
+
+def text_of(function: FunctionType) -> str:
+    """Return a checksum of a function's bytecode."""
+    return _read(function.__code__).text
 
 
 def _read(code: CodeType) -> _Bytecode:
