@@ -66,7 +66,7 @@ def oarlock_systems(
 
     `program` is a script below `benchmarks` with its first arguments. The settings follow those, as JSON.
     """
-    arguments = {"election_timeout": ELECTION_TIMEOUT}
+    arguments = {"election_timeout": ELECTION_TIMEOUT, "request_timeout": TIMEOUT}
     for each in settings.split("+"):
         arguments |= SETTINGS[each]
     command = (sys.executable, str(BENCHMARKS / program[0]), *program[1:], json.dumps(arguments))
