@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 import sys
 from importlib import import_module
 
@@ -67,13 +69,24 @@ def test_a_module_counts_if_the_class_uses_it(tmp_path, monkeypatch, outside, in
 
 
 BANK = """
-import oarlock, pydantic
+import enum, oarlock, pydantic, time
 FEE = 1
 tiers = (10, 20)
 RULES = {"round": lambda total: total // 1}
 
+class Zone(enum.Enum):
+    CITY = "city"
+
+    @property
+    def surcharge(self) -> int:
+        return 40
+
 class Payment(pydantic.BaseModel):
+    zone: Zone
     who: str = pydantic.Field(max_length=9)
+    note: str = "cash"
+    tags: set[str] = {"a", "b", "c", "d"}
+    day: int = pydantic.Field(default_factory=lambda: int(time.time()))
 
     @pydantic.field_validator("who")
     @classmethod
@@ -89,7 +102,7 @@ class Bank(oarlock.StateMachine):
     @oarlock.command
     def pay(self, payment: Payment) -> int:
         self.total += self.prices["oar"] - FEE  # a comment
-        return RULES["round"](self.total) + tiers[0]
+        return RULES["round"](self.total) + tiers[0] + payment.zone.surcharge
 
     @oarlock.query
     def read(self) -> int:
@@ -106,6 +119,8 @@ class Bank(oarlock.StateMachine):
         ("def read(self)", "def show(self, digits: int = 2)", ""),
         ("FEE = 1", "FEE = 2", "the command pay"),
         ("] - FEE", "] + FEE", "the command pay"),
+        ('"cash"', '"card"', "the default of a field"),
+        ("return 40", "return 65", "a function that commands call indirectly"),
         ("// 1", "// 2", "a function that commands call indirectly"),
         ("(10, 20)", "(10, 30)", "a table or an enum"),
         ('"oar": 5', '"oar": 6', "the setting prices"),
@@ -129,6 +144,19 @@ def test_what_makes_another_automatic_build(tmp_path, monkeypatch, old, new, dif
 
     before, after = identity(BANK), identity(BANK.replace(old, new))
     assert (after.difference(before.checksums) if after.build != before.build else "") == difference
+
+
+@pytest.mark.processes
+def test_the_automatic_build_is_the_same_in_every_process(tmp_path) -> None:
+    (tmp_path / "bank.py").write_text(BANK)
+    program = (
+        "import bank; from oarlock.machine.adapter import MachineAdapter\n"
+        "from oarlock.library.consistency.checked_machine import CheckedMachine\n"
+        f"print(CheckedMachine(MachineAdapter(bank.Bank()), None, build={AUTOMATIC!r}).tracker.own)"
+    )
+    environments = [os.environ | {"PYTHONHASHSEED": seed} for seed in "12"]
+    command = [sys.executable, "-c", program]
+    assert len({subprocess.check_output(command, cwd=tmp_path, env=each) for each in environments}) == 1
 
 
 def test_only_a_program_s_own_class_of_objects_has_an_automatic_build() -> None:

@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
+from msgspec.structs import replace
+
 from oarlock.library.source_code import code_of, is_program, source_modules
 from oarlock.library.versions.code_identity import Survey, settings_of, text_of
 from oarlock.library.versions.indirect_code import reached_by_commands
@@ -24,6 +26,7 @@ from oarlock.machine.analysis.contents import file_of, globals_of, is_installed,
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.tenure import AUTOMATIC, Build, runs_application
 from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.versions import SWITCH
 
 _PYTHON = "the version of Python"
@@ -89,23 +92,32 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
 def _automatic_build(adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     schema, declared = adapter.schema, adapter.commands.declared
     commands: dict[str, object] = {
-        name: (logic, schema.parameters.get(name), schema.results.get(name))
+        name: (logic, _stable(schema.parameters.get(name, [])), _stable(schema.results.get(name, [])))
         for name, logic in survey.code.logic.items()
         if runs_application(name)
     }
     commands[SWITCH] = survey.upgrades
     inputs: dict[str, object] = {_PYTHON: survey.code.python, "a validator": survey.validators}
+    inputs["the default of a field"] = survey.defaults
     inputs |= {f"the setting {name}": each for name, each in settings_of(adapter)}
     with suppress(Exception):  # Looking at an object can run any code of its class.
         functions, inputs["a table or an enum"] = reached_by_commands(adapter)
         indirect = {*map(text_of, functions)} - survey.named_functions
         inputs["a function that commands call indirectly"] = sorted(indirect)
     declarations: dict[str, object] = {
-        "the type of the state": schema.state,
+        "the type of the state": {path: _stable(each) for path, each in schema.state.items()},
         "a declaration of the class": (declared.version, schema.retired, sorted(declared.skip)),
     }
     identity = BuildIdentity(Build(AUTOMATIC), *map(_checksums_of, (commands, inputs, declarations)))
     return identity._replace(build=Build(AUTOMATIC, crc32(repr(identity.checksums).encode()) or 1))
+
+
+def _stable(types: Types) -> Types:
+    """Leave out the checksums of defaults, which can depend on the order of a set or on the time of day."""
+    return [
+        replace(each, values=[], fresh=[], unordered={}) if each.kind in ("record", "array") else each
+        for each in types
+    ]
 
 
 def _checksums_of(values: dict[str, object]) -> dict[str, int]:

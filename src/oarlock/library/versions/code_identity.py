@@ -37,6 +37,7 @@ from oarlock.machine.direct_calls import transparent_wrappers
 from oarlock.machine.encoding.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 from oarlock.machine.encoding.records import Record, Style, style_of
 from oarlock.machine.evolution.nodes import Types
+from oarlock.machine.snapshots.settings import checksum_of
 from oarlock.machine.versions import BUILT_IN
 
 _CONSTANT_VALUES_MAX = 10_000
@@ -95,6 +96,8 @@ class Survey(NamedTuple):
     """A checksum of all commands that no setting and no named constant changes."""
     named_functions: frozenset[str] = frozenset()
     """The `text_of` each function that `Code.logic` covers."""
+    defaults: int = 0
+    """A checksum of the constant defaults of all records' fields."""
 
 
 def survey_code(adapter: MachineAdapter) -> Survey:
@@ -131,6 +134,7 @@ def survey_code(adapter: MachineAdapter) -> Survey:
         crc32(ascii((sorted(sums[root] for root in validator_roots), constraints)).encode()),
         crc32(ascii(sorted(_checksums(found, _body_of, logic_roots.values()).values())).encode()),
         frozenset(each.text for each in found if isinstance(each, _Bytecode) and found[each] & logical),
+        crc32(ascii(sorted(_constant_defaults(reach.classes))).encode()),
     )
 
 
@@ -404,6 +408,13 @@ def _field_defaults(cls: Any) -> dict[str, Any]:
         return {name: each.default for name, each in optional.items() if each.default_factory is None}
     fields = Record(cls, style).fields
     return {each.name: each.default for each in fields if each.default is not msgspec.NODEFAULT}
+
+
+def _constant_defaults(classes: Iterable[type]) -> Iterator[str]:
+    for cls in classes:
+        with suppress(Exception):  # See `_logic_scope`.
+            for name, default in _field_defaults(cls).items():
+                yield f"{cls.__name__}.{name}={checksum_of(default)}"
 
 
 def _is_leaf(value: Any) -> bool:
