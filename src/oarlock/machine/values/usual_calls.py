@@ -23,6 +23,8 @@ from oarlock.machine.levels import Since
 from oarlock.machine.values.model_calls import ModelCalls
 
 T = TypeVar("T")
+_Known = tuple[T, slice, bytes, Callable[[bytes], tuple[Any, ...]], ModelCalls | None]
+"""A form's target, where its arguments are, the bytes after them, and the two ways to decode them."""
 
 _NAME_BYTES_MAX, _ARGUMENTS_MAX = 31, 15
 """Up to these sizes, MessagePack gives a string and an array a header of one byte."""
@@ -62,9 +64,10 @@ class UsualCalls(Generic[T]):
     """The usual calls of some methods, each with a target that the caller chooses."""
 
     def __init__(self) -> None:
-        self._by_head: dict[
-            bytes, tuple[T, slice, bytes, Callable[[bytes], tuple[Any, ...]], ModelCalls | None]
-        ] = {}
+        self._by_head: dict[bytes, _Known[T]] = {}
+        self._stamp = 0
+        self._stamped: dict[bytes, list[tuple[bytes, bytes, _Known[T]]]] = {}
+        """The forms with `_stamp` by their heads, each with its own header and what the stamp adds."""
 
     def add(self, name: str, form: CallForm, target: T) -> None:
         """Recognize calls of this form from now on, unless they have a long name or very many arguments."""
@@ -76,6 +79,7 @@ class UsualCalls(Generic[T]):
         tail = example[len(head) + count :]
         middle = slice(len(head) - 1, -len(tail) or None)  # It includes the header of the arguments' array.
         arguments: Any = GenericAlias(tuple, tuple(form.annotations))
+        self._stamp, self._stamped = 0, {}
         self._by_head[head] = (
             target,
             middle,
@@ -106,9 +110,26 @@ class UsualCalls(Generic[T]):
 
     def decode_stamped(self, stamp: int, data: bytes, level: int) -> tuple[T, Sequence[Any]] | None:
         """Like `decode`, for a call that has to have this stamp."""
-        if data[:1] == _STAMPED:
-            for header, ending in _endings(stamp).items():
+        if stamp != self._stamp:
+            self._stamped, self._stamp = self._forms_with(stamp), stamp
+        try:
+            for header, ending, known in self._stamped.get(data[: data[1] - _HEAD_OFFSET], ()):
+                target, middle, tail, decode_arguments, models = known
+                if models is None:
+                    if data.endswith(tail):
+                        return target, decode_arguments(data[middle])
                 # If the ending only seems to match, what remains does not decode.
-                if data.endswith(ending) and (usual := self.decode(header + data[1 : -len(ending)], level)):
+                elif data.endswith(ending) and (usual := self.decode(header + data[1 : -len(ending)], level)):
                     return usual
+        except Exception:  # See `decode`.
+            return None
         return None
+
+    def _forms_with(self, stamp: int) -> dict[bytes, list[tuple[bytes, bytes, _Known[T]]]]:
+        forms: dict[bytes, list[tuple[bytes, bytes, _Known[T]]]] = {}
+        for head, (target, middle, tail, decode_arguments, models) in self._by_head.items():
+            if ending := _endings(stamp).get(header := head[:1]):
+                end = tail + ending
+                known = target, slice(middle.start, -len(end)), end, decode_arguments, models
+                forms.setdefault(_STAMPED + head[1:], []).append((header, ending, known))
+        return forms
