@@ -69,9 +69,10 @@ def test_a_module_counts_if_the_class_uses_it(tmp_path, monkeypatch, outside, in
 
 
 BANK = """
-import enum, oarlock, pydantic, time
+import enum, oarlock, pydantic, time, types
 FEE = 1
 tiers = (10, 20)
+settings = types.SimpleNamespace(tax=3, port=80)
 RULES = {"round": lambda total: total // 1}
 
 class Zone(enum.Enum):
@@ -102,7 +103,7 @@ class Bank(oarlock.StateMachine):
     @oarlock.command
     def pay(self, payment: Payment) -> int:
         self.total += self.prices["oar"] - FEE  # a comment
-        return RULES["round"](self.total) + tiers[0] + payment.zone.surcharge
+        return RULES["round"](self.total) + settings.tax + tiers[0] + payment.zone.surcharge
 
     @oarlock.query
     def read(self) -> int:
@@ -122,7 +123,9 @@ class Bank(oarlock.StateMachine):
         ('"cash"', '"card"', "the default of a field"),
         ("return 40", "return 65", "a function that commands call indirectly"),
         ("// 1", "// 2", "a function that commands call indirectly"),
-        ("(10, 20)", "(10, 30)", "a table or an enum"),
+        ("(10, 20)", "(10, 30)", "a table, an enum or a global setting"),
+        ("tax=3", "tax=4", "a table, an enum or a global setting"),
+        ("port=80", "port=81", ""),
         ('"oar": 5', '"oar": 6', "the setting prices"),
         ("who.strip()", "who.lower()", "a validator, a function that commands call indirectly"),
         ("max_length=9", "max_length=8", "a validator"),

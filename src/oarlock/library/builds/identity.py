@@ -101,7 +101,7 @@ def _automatic_build(adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     inputs["the default of a field"] = survey.defaults
     inputs |= {f"the setting {name}": each for name, each in settings_of(adapter)}
     with suppress(Exception):  # Looking at an object can run any code of its class.
-        functions, inputs["a table or an enum"] = reached_by_commands(adapter)
+        functions, inputs["a table, an enum or a global setting"] = reached_by_commands(adapter)
         indirect = {*map(text_of, functions)} - survey.named_functions
         inputs["a function that commands call indirectly"] = sorted(indirect)
     declarations: dict[str, object] = {

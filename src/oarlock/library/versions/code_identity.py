@@ -371,6 +371,18 @@ def text_of(function: FunctionType) -> str:
     return _read(function.__code__).text
 
 
+def dotted_names(code: CodeType) -> Iterator[list[str]]:
+    """Yield each global that code reads, with the attributes that follow it, as in `settings.fee`."""
+    names: list[str] = []
+    for each in dis.get_instructions(code):
+        if names and each.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+            names.append(each.argval)
+        elif each.opname != "EXTENDED_ARG":
+            if names:
+                yield names
+            names = [each.argval] if each.opname == "LOAD_GLOBAL" else []
+
+
 def _read(code: CodeType) -> _Bytecode:
     steps: list[tuple[str, Any]] = []
     body_steps: list[tuple[str, Any]] = []

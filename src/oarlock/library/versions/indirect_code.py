@@ -5,25 +5,29 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from enum import EnumType
-from types import FunctionType
+from functools import partial
+from inspect import getattr_static
+from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, get_args, get_type_hints
 
+from oarlock.library.versions.code_identity import dotted_names
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.analysis.contents import Program, is_machine
+from oarlock.machine.analysis.contents import Program, globals_of, is_known_library, is_machine
 from oarlock.machine.analysis.reach import Reach
-from oarlock.machine.analysis.uses import CONSTRUCTORS
+from oarlock.machine.analysis.uses import CONSTRUCTORS, codes_in
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.snapshots.settings import COMMANDS, checksum_of, methods_of
 
 _TABLES = (tuple, frozenset, list, set, dict)
+_MISSING = object()
 
 
 def reached_by_commands(adapter: MachineAdapter) -> tuple[list[FunctionType], list[str]]:
-    """Return the functions that commands may call, and sorted texts for the tables and enums that they name.
+    """Return the functions that commands may call, and sorted texts for the plain values that they read.
 
-    Other objects are left out. One that holds a program's settings usually differs between hosts.
+    An object does not count as a whole, because one that holds a program's settings differs between hosts.
     """
     machines = [adapter.backend.machine, *adapter.parts]
     roots = [method for each in machines for method in methods_of(each, COMMANDS)]
@@ -36,8 +40,34 @@ def reached_by_commands(adapter: MachineAdapter) -> tuple[list[FunctionType], li
     own = {vars(base).get(name) for each in machines for base in type(each).__mro__ for name in CONSTRUCTORS}
     enums = [each for each in reach.code() if isinstance(each, EnumType)]
     tables = [*reach.data, *((each.__name__, _values_of(each)) for each in enums)]
-    texts = {f"{name}={checksum_of(value)}" for name, value in tables if _is_table(value)}
-    return [each for each in reach.functions if each not in own], sorted(texts)
+    tables += [(name, (each.args, each.keywords)) for name, each in reach.data if type(each) is partial]
+    functions = [each for each in reach.functions if each not in own]
+    if not adapter.backend.is_derived:  # Otherwise, the snapshots know which attributes are settings.
+        names = {name for each in functions for code in codes_in(each.__code__) for name in code.co_names}
+        tables += [each for each in attributes(machines[0]).items() if each[0] in names]
+    values = [each for each in tables if _is_table(each[1])]
+    values += [each for function in functions for each in _attributes_read_by(function)]
+    return functions, sorted({f"{name}={checksum_of(value)}" for name, value in values})
+
+
+def _attributes_read_by(function: FunctionType) -> Iterator[tuple[str, Any]]:
+    """Yield the plain values that a function reads from global objects, without running any of their code."""
+    for first, *rest in (each for code in codes_in(function.__code__) for each in dotted_names(code)):
+        value, path = function.__globals__.get(first), first
+        for name in rest:
+            if issubclass(type(value), ModuleType | type) and is_known_library(_module_of(value)):
+                break
+            owner, value, path = value, getattr_static(value, name, _MISSING), f"{path}.{name}"
+            if type(value) is MemberDescriptorType and not issubclass(type(owner), type):
+                value = getattr(owner, name, _MISSING)
+            is_object = not issubclass(type(owner), ModuleType | type)
+            if is_object and (type(value) in ATOMS or _is_table(value)):
+                yield path, value
+                break
+
+
+def _module_of(value: Any) -> str:
+    return str(value.__module__ if isinstance(value, type) else globals_of(value).get("__name__"))
 
 
 def _enums_of(annotated: Any) -> Iterator[type]:
