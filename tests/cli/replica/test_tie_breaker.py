@@ -13,7 +13,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Counter
-from tests.library import test_replica
+from tests.library import fleet, test_replica
 from tests.library.test_leadership import Work
 from tests.library.test_replica import Team
 from tests.polling import PATIENCE, comes_true, until
@@ -80,3 +80,14 @@ async def test_a_tie_breaker_that_waits_to_join_stops_on_a_signal(team: Team) ->
     ) as log:
         await until(lambda: "to join their cluster" in log.read_text(), PATIENCE)
     assert "while this member was waiting to start" in log.read_text()
+
+
+@pytest.mark.parametrize(
+    ("options", "build"), [([], "(automatic)"), (["--build", "v7"], "v7"), (["--no-build"], "")]
+)
+async def test_the_options_choose_the_build(team: Team, options: list[str], build: str) -> None:
+    peers = ",".join(f"{name}={url}" for name, url in team.peers.items())
+    team.machine = fleet.Counter
+    async with tie_breaker(team, "tests.library.fleet:Counter", "--initial-cluster", peers, *options):
+        member = await team.start("a", "b")
+        await until(lambda: member.status().machine.build.members.get("c") == build)
