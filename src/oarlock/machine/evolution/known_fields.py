@@ -72,7 +72,7 @@ def _columns_of(values: list[Any], node: Node) -> Iterable[_Column] | None:
         items = chain.from_iterable(values), chain.from_iterable(map(dict.values, values))
         return zip(items, node.inner, strict=True) if len(node.inner) == len(items) else None
     if node.kind == "list":
-        return [(chain.from_iterable(values), *node.inner)] if len(node.inner) == 1 else None
+        return [(chain.from_iterable(values), node.inner[0])] if len(node.inner) == 1 else None
     if max(map(len, values)) > len(node.inner):
         return None
     return zip(zip_longest(*values), node.inner, strict=False)
