@@ -16,11 +16,13 @@ pytestmark = pytest.mark.slow
 BRIEFLY: dict[str, Any] = {"seeds": [1], "members": 3, "seconds": 1.5, "fresh_processes": False}
 
 
+@pytest.mark.parametrize("is_deployed", [False, True])
 @pytest.mark.parametrize("kind", [Leases, SqliteLeases])
-def test_a_deadline_in_an_hour_fires_and_not_early(kind: Any) -> None:
+def test_a_deadline_in_an_hour_fires_and_not_early(kind: Any, is_deployed: bool) -> None:
     delays: list[float] = []
     grant = kind.grant, lambda random: (str(random.random()), 3600.0)
-    storm(kind, commands=[grant], check=lambda leases: delays.extend(leases.expired().values()), **BRIEFLY)
+    options = BRIEFLY | ({"upgrade_to": type("New", (kind,), {}), "builds": True} if is_deployed else {})
+    storm(kind, commands=[grant], check=lambda leases: delays.extend(leases.expired().values()), **options)
     assert min(delays) > 0
 
 
@@ -56,7 +58,7 @@ class NewHourly(Hourly):
 
 
 @pytest.mark.parametrize(
-    "options", [{}, {"upgrade_to": NewHourly}, {"upgrade_to": NewHourly, "builds": True}]
+    "options", [{}, {"upgrade_to": NewHourly, "builds": False}, {"upgrade_to": NewHourly}]
 )
 def test_a_timer_that_is_always_due_lets_the_storm_end(options: dict[str, Any]) -> None:
     runs: set[int] = set()
@@ -82,3 +84,9 @@ class Naive(Hourly):
 def test_a_timer_that_fails_is_found(kind: Any, message: str) -> None:
     with pytest.raises(StormFailed, match=message):
         storm(kind, **BRIEFLY)
+    with pytest.raises(StormFailed, match=message):
+        storm(kind.__base__, upgrade_to=kind, **BRIEFLY)
+
+
+def test_a_deployment_may_cure_a_timer() -> None:
+    storm(Naive, upgrade_to=Hourly, **BRIEFLY)

@@ -20,6 +20,7 @@ from oarlock.library.large_captures import LargeCaptures
 from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.member.tasks import Tasks
 from oarlock.library.member.timer_host import MemberTimers
+from oarlock.library.member.timers import TimerHost, TimerTask
 from oarlock.library.security import ServeSettings
 from oarlock.library.serving.frontend import Frontend
 from oarlock.library.serving.listener import RemoteService
@@ -52,6 +53,7 @@ class Components:
         tasks, rollout, frontend, safeguards, builds: Exist once `start` has been called.
         service: Exists once `start` has returned, if the member accepts remote clients.
         wall_clock: Returns the Unix time, for timers. The simulator replaces it before `start`.
+        wrap_timer_host: Lets `storm` supervise the timers, if it is replaced before `start`.
     """
 
     tasks: Tasks
@@ -85,6 +87,7 @@ class Components:
         self.backup_status: Callable[[], BackupStatus | None] = lambda: None
         self.service: RemoteService | None = None
         self.wall_clock: Callable[[], float] = time.time
+        self.wrap_timer_host: Callable[[TimerHost], TimerHost] = lambda host: host
 
     def _is_suspect(self) -> bool:
         return self._runtime is not None and self._runtime.raft.unverified
@@ -163,7 +166,9 @@ class Components:
         tasks.spawn(frontend.prepare)
         tasks.spawn(frontend.waits.run)
         tasks.spawn(frontend.disk_limit.run)
-        MemberTimers(frontend, builds.servers, self.wall_clock).start(tasks)
+        timer_host = self.wrap_timer_host(MemberTimers(frontend, builds.servers, self.wall_clock))
+        for timer in frontend.machine.commands.timers:
+            tasks.spawn(TimerTask(timer, timer_host).run)
         if self._serving is not None:
             self.service = RemoteService(frontend, self._serving, admin, self._data_dir)
             tasks.spawn(self.service.run)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from oarlock.library.member.tasks import Tasks
-from oarlock.library.member.timers import TimerTask
 from oarlock.library.serving.frontend import Frontend
 from oarlock.machine.timers import Timer
 from oarlock.machine.values.calls import prepare_query
@@ -30,10 +28,6 @@ class MemberTimers:
         self._frontend, self._reads, self._servers = frontend, frontend.reads, servers
         self.runtime, self.machine, self.wall_clock = frontend.runtime, frontend.machine, wall_clock
         self._timeout = frontend.runtime.limits.request_timeout
-
-    def start(self, tasks: Tasks) -> None:
-        for timer in self.machine.commands.timers:
-            tasks.spawn(TimerTask(timer, self).run)
 
     def is_in_charge(self) -> bool:
         runtime, reads, servers = self.runtime, self._reads, self._servers()

@@ -27,7 +27,7 @@ from oarlock.sim.machine_tests.databases import database_of, divergence, vary_ro
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.operations import Method, Operations
 from oarlock.sim.machine_tests.replica_under_test import Check, failure_of_check
-from oarlock.sim.machine_tests.timers import wall_clock_at
+from oarlock.sim.machine_tests.timers import StormTimers
 from oarlock.sim.workloads.builds.members import BuildMember, BuildMembers
 from oarlock.sim.workloads.library_member import running_host
 from oarlock.sim.workloads.workload import Client
@@ -54,6 +54,7 @@ class BuildUpgradeWorkload(BuildMembers):
         self.found: Finding | UsageError | None = None
         self.unrepeatable: set[str] = set()
         self._started = 0
+        self._timers = StormTimers(self._report)
 
     def _report(self, found: Finding | UsageError) -> None:
         self.found = self.found or found
@@ -71,7 +72,10 @@ class BuildUpgradeWorkload(BuildMembers):
         return machine
 
     def member_started(self, member: SimMember) -> None:
-        self.processes[member.name].components.wall_clock = lambda: wall_clock_at(member.world.now)
+        process = self.processes[member.name]
+        process.components.wall_clock = self._timers.wall_clock_of(member)
+        if process.build == _NEW:  # The deployment may be the cure for a timer of the old class.
+            process.components.wrap_timer_host = self._timers.supervise
         super().member_started(member)
 
     def refused(self, process: BuildMember, why: str) -> None:
@@ -167,8 +171,10 @@ class BuildUpgradeWorkload(BuildMembers):
     async def final(self, client: Client) -> None:
         while not self.deployer.is_done:
             await self._call(client)
+        self._timers.may_fire = False
         for _ in range(_FINAL_CALLS):
             await self._call(client)
+        await self._timers.finish()
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
         return HistoryVerdict(self.reported_difference(cluster))

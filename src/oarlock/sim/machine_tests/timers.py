@@ -12,7 +12,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 
 from oarlock.errors import CommandFailed, OarlockError, RequestError, UsageError
-from oarlock.library.member.timers import TimerTask
+from oarlock.library.member.timers import TimerHost, TimerTask
 from oarlock.machine.built_in.sessions import encode_close
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.timers import Deadline, Timer
@@ -34,11 +34,6 @@ _SUBMIT_SECONDS = 0.02
 """The pause before each command, so that a timer with a backlog does not make the storm slow."""
 
 
-def wall_clock_at(seconds: float) -> float:
-    """Return the Unix time that timers see after some simulated seconds."""
-    return _FIRST_DAY + _WALL_CLOCK_RATE * seconds
-
-
 class StormTimers:
     """The timers of all members in one run.
 
@@ -52,42 +47,43 @@ class StormTimers:
         self.skips_left, self.skipped_seconds = 0, 0.0
         self._exist = False
 
+    def wall_clock_of(self, member: SimMember) -> Callable[[], float]:
+        return lambda: _FIRST_DAY + _WALL_CLOCK_RATE * member.world.now + self.skipped_seconds
+
+    def supervise(self, host: TimerHost) -> TimerHost:
+        """Return a host that skips to the deadlines of another, and reports the failures of its timers."""
+        self._exist = self._exist or bool(host.machine.commands.timers)
+        return _Supervised(self, host)
+
     def start(
         self, member: SimMember, runtime: Runtime, replica: ReplicaUnderTest, *, has_tables: bool
     ) -> None:
-        host = _Host(self, member, runtime, replica, has_tables)
+        """Fire the timers of a member that runs none of the library's other tasks."""
+        host = self.supervise(_BareHost(runtime, replica, self.wall_clock_of(member), has_tables))
         for timer in replica.adapter.commands.timers:
-            self._exist = True
             member.spawn(TimerTask(timer, host).run())
 
     async def finish(self) -> None:
-        """Fire the deadlines that lie beyond the end of the run."""
+        """Fire the deadlines that lie beyond the end of the run. Clear `may_fire` some time before."""
         if self._exist:
             self.may_fire, self.skips_left = True, _SKIPS_MAX
             await asyncio.sleep(_FINAL_SECONDS)
             self.may_fire = False
 
 
-class _Host:
-    """Implements `TimerHost`. No client sees the failure of a timer, so it fails the test."""
+class _BareHost:
+    """Implements `TimerHost` with a runtime alone."""
 
     def __init__(
-        self,
-        storm: StormTimers,
-        member: SimMember,
-        runtime: Runtime,
-        replica: ReplicaUnderTest,
-        has_tables: bool,
+        self, runtime: Runtime, replica: ReplicaUnderTest, wall_clock: Callable[[], float], has_tables: bool
     ) -> None:
-        self._storm, self._replica, self._has_tables = storm, replica, has_tables
-        self.runtime, self.machine = runtime, replica.adapter
-        self.wall_clock: Callable[[], float] = lambda: wall_clock_at(member.world.now) + storm.skipped_seconds
+        self._replica, self._has_tables = replica, has_tables
+        self.runtime, self.machine, self.wall_clock = runtime, replica.adapter, wall_clock
 
     def is_in_charge(self) -> bool:
         runtime, machine = self.runtime, self.machine
         awaits_tables = self._has_tables and machine.version < machine.code_version
-        is_ready = self._storm.may_fire and runtime.halted is None and not awaits_tables
-        return is_ready and runtime.leader_id == runtime.node_id
+        return runtime.halted is None and not awaits_tables and runtime.leader_id == runtime.node_id
 
     async def barrier(self) -> None:
         await self.runtime.barrier()
@@ -97,9 +93,32 @@ class _Host:
 
     async def ask(self, timer: Timer) -> object:
         run = prepare_query(timer.machine, timer.query, (), {})
+        with self._replica.environment.entered():
+            return self.machine.read(run, QueryClock(self.machine.time))
+
+    async def submit(self, command: bytes) -> None:
+        await self.runtime.submit(self.machine.commands.admit(command, self.machine.version))
+
+
+class _Supervised:
+    """Implements `TimerHost` around another. No client sees the failure of a timer, so it fails the test."""
+
+    def __init__(self, storm: StormTimers, host: TimerHost) -> None:
+        self._storm, self._host = storm, host
+        self.runtime, self.machine, self.wall_clock = host.runtime, host.machine, host.wall_clock
+
+    def is_in_charge(self) -> bool:
+        return self._storm.may_fire and self._host.is_in_charge()
+
+    async def barrier(self) -> None:
+        await self._host.barrier()
+
+    async def tick(self) -> None:
+        await self._host.tick()
+
+    async def ask(self, timer: Timer) -> object:
         try:
-            with self._replica.environment.entered():
-                result = self.machine.read(run, QueryClock(self.machine.time))
+            result = await self._host.ask(timer)
             deadline = timer.deadline_in(result)
         except Exception as error:
             if not isinstance(error, RequestError):
@@ -122,7 +141,7 @@ class _Host:
     async def submit(self, command: bytes) -> None:
         await asyncio.sleep(_SUBMIT_SECONDS)
         try:
-            await self.runtime.submit(self.machine.commands.admit(command, self.machine.version))
+            await self._host.submit(command)
         except OarlockError as error:
             if isinstance(error, CommandFailed | UsageError):
                 self._fail(f"the timer {describe(command)} raised {error}")
