@@ -62,8 +62,8 @@ test-peers: compiled ## Run the tests with etcd, earlier releases, a browser, na
 	$(PYTEST) -n $(JOBS) --tier peers
 
 # One run collects the tests only once, and lets some tests compute while others wait.
-test-all: compiled ## Run the three tiers above together.
-	$(PYTEST) -n $(JOBS) --durations 30 --tier first --tier faults --tier peers
+test-all: compiled ## Run the three tiers above together. RELEASE=1 adds the lengthy tests.
+	$(PYTEST) -n $(JOBS) --durations 30 --tier first --tier faults --tier peers $(if $(RELEASE)$(NIGHTLY),--tier lengthy)
 
 test-newest: $(READY) ## Run the tests that depend most on the interpreter, on the newest and a free-threaded Python. Needs micromamba.
 	$(BIN)/python scripts/check_pythons.py --short

@@ -5,6 +5,7 @@
 | `first` | none, or `promise` | `make test` |
 | `faults` | `slow`, `processes` or `repeated` | `make test-faults` |
 | `peers` | `peers`, or a fixture that provides etcd, a browser or the previous release | `make test-peers` |
+| `lengthy` | `lengthy` | `RELEASE=1 make test-all`, and every night |
 | `mutations` | `mutations` | `make mutations` |
 | `types` | `types` | `make check` |
 
@@ -26,6 +27,7 @@ from tests import fork_server
 _TIER_OF_MARKER = {
     "mutations": "mutations",
     "types": "types",
+    "lengthy": "lengthy",
     "peers": "peers",
     "repeated": "faults",
     "promise": "first",
@@ -102,7 +104,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 def _mistake(item: pytest.Item, report: pytest.TestReport) -> str:
     """Return how a test has broken the rules of its tier, or ""."""
     tier, chosen = tier_of(item), item.config.getoption("--tier")
-    must_run = tier == "first" or (tier == "peers" and os.environ.get("CI"))
+    must_run = tier == "first" or (tier in ("peers", "lengthy") and os.environ.get("CI"))
     if report.skipped and must_run and tier in chosen:
         return f"no test of the tier {tier} may be skipped here: {report.longrepr}"
     if report.when != "call":
