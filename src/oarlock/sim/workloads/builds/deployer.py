@@ -10,12 +10,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
 from oarlock.machine.built_in.tenure import Build
 from oarlock.monitoring.health import problem_of
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
-from oarlock.sim.workloads.library_member import LibraryMember
+
+if TYPE_CHECKING:
+    from oarlock.sim.workloads.builds.members import BuildMember
 
 _TICK_SECONDS = 0.1
 _RESCUE_SECONDS = 1.0
@@ -45,7 +48,7 @@ class Deployer:
     def __init__(
         self,
         builds: Sequence[str],
-        processes: Mapping[str, LibraryMember],
+        processes: Mapping[str, BuildMember],
         corrected: Callable[[str], str],
         *,
         only_forward: bool,
@@ -184,7 +187,7 @@ class Deployer:
         self._stopping[member] = member.starts
 
 
-async def _stop_cleanly(member: SimMember, process: LibraryMember) -> None:
+async def _stop_cleanly(member: SimMember, process: BuildMember) -> None:
     await process.components.builds.before_stop()
     member.world.soon(member.stop)
 
