@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.util._once import Once
@@ -111,6 +112,14 @@ async def test_a_method_does_not_join_the_trace_of_the_start(kind: Any, spans: I
     inside = [each for each in spans.get_finished_spans() if each.name.startswith("in ")]
     assert len(inside) >= 6
     assert start.context.trace_id not in {each.context.trace_id for each in inside}
+
+
+def test_the_public_functions_suffice_to_find_a_provider(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(trace, "_TRACER_PROVIDER")
+    monkeypatch.setattr(trace, "get_tracer_provider", trace.ProxyTracerProvider)
+    assert not tracing.is_on()
+    monkeypatch.setattr(trace, "get_tracer_provider", TracerProvider)
+    assert tracing.is_on()
 
 
 @pytest.mark.processes

@@ -22,8 +22,12 @@ API = "opentelemetry.trace"
 
 def is_on() -> bool:
     """Whether the program has set a tracer provider, which it may do after it has created its `Replica`."""
-    # `get_tracer_provider` would read the environment in each call, for as long as there is no provider.
-    return getattr(modules.get(API), "_TRACER_PROVIDER", None) is not None
+    api: Any = modules.get(API)
+    # The private variable is only a shortcut: while there is no provider, the public function reads the
+    # environment, which takes a microsecond. Another thread may still be importing the module.
+    if getattr(api, "_TRACER_PROVIDER", True) is None or not hasattr(api, "get_tracer_provider"):
+        return False
+    return not isinstance(api.get_tracer_provider(), api.ProxyTracerProvider)
 
 
 @lru_cache(1)
