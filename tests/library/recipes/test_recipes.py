@@ -270,17 +270,18 @@ async def test_wrong_arguments_of_recipes_name_the_mistake(members: Members) -> 
 
 @pytest.mark.slow
 @local_state
-async def test_locks_and_ttls_survive_a_restart(members: Members, setup: Setup) -> None:
+async def test_locks_and_ttls_survive_a_restart(members: Members) -> None:
     replica = await members.start()
     changes = replica.changes()
     await replica._built_in_locks().submit(LockTable.acquire, "door", "ann", LONG, False, 1)
     await replica.part(replica.machine.settings).submit(Dict.set, "a", 1, ttl=LONG)
     assert (await anext(changes)).commands == {"settings.set"}
-    stored = replica._adapter.extensions.encode()
+    stored, tenure = replica._adapter.extensions.encode(), replica._adapter.extensions.tenure
     await members.stop("a")
     replica = await members.start()
     assert replica._adapter.replaced_at
-    if not setup.build:  # A stop begins another tenure.
+    with pytest.MonkeyPatch.context() as patch:  # A stop begins another tenure.
+        patch.setattr(replica._adapter.extensions, "tenure", tenure)
         assert replica._adapter.extensions.encode() == stored
     with pytest.raises(oarlock.RequestTimeout):
         await replica.lock("door", timeout=0).__aenter__()
