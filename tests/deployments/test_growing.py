@@ -35,6 +35,7 @@ class Members:
             election_timeout=0.2,
             heartbeat_interval=0.04,
             request_timeout=PATIENCE,
+            build=False,
             **({"initial_cluster": {"a": founder}} if name == "a" else origin),
         )
 

@@ -22,7 +22,7 @@ _CONNECT_SECONDS = 2.0
 """For how long after this member's start a member that is not connected may still turn out to be running."""
 _UPGRADE_SECONDS = 300.0
 """How long the report of a connected member counts while an upgrade may be blocking its event loop."""
-_SPLIT_SECONDS = 30.0
+_SPLIT_SECONDS = 300.0
 """How long a rolling deployment may take from one member's start to the next one's stop."""
 _FAILURE_LENGTH_MAX = 2000
 
