@@ -28,7 +28,7 @@ from harness.callers import blocking_requests, replica_arguments, requests, run_
 import oarlock
 import oarlock.sync
 
-START_SECONDS = 60.0
+START_SECONDS, HOUR = 60.0, 3600.0
 ORDERS = 10_000
 """The callers place this many different orders in turn, so that the state has the same size at any rate."""
 PYSYNCOBJ_SETTINGS = {
@@ -175,10 +175,13 @@ def run_blocking_oarlock(machine: Any, arguments: Iterator[Any], options: dict[s
 def run_pysyncobj(settings: dict[str, Any], own: str, addresses: list[str]) -> None:
     from pysyncobj import SyncObj, SyncObjConf, replicated
 
+    # A suspended cluster must keep its connections and its leader.
+    conf = SyncObjConf(bindAddress=own, connectionTimeout=HOUR, leaderFallbackTimeout=HOUR, **settings)
+
     class Replicated(SyncObj):
         def __init__(self) -> None:
             others = [address for address in addresses if address != own]
-            super().__init__(own, others, SyncObjConf(bindAddress=own, **settings))
+            super().__init__(own, others, conf)
             self.value = 0
 
         @replicated
@@ -189,6 +192,8 @@ def run_pysyncobj(settings: dict[str, Any], own: str, addresses: list[str]) -> N
     counter = Replicated()
     while not counter.isReady():
         time.sleep(0.05)
+    conf.raftMinTimeout, conf.raftMaxTimeout = HOUR / 2, HOUR
+    time.sleep(3 * conf.appendEntriesPeriod)  # The next heartbeat starts the longer timeout.
     for callers, seconds, _ in blocking_requests(counter._isLeader):
         before, started = counter.value, time.monotonic()
         calls = call_pysyncobj(counter, callers, started + seconds)

@@ -134,7 +134,7 @@ async def compare(
     """Measure each load on each system that can run it."""
     process_trees.adopt_shared_members()
     # A suspended member cannot notice that this process has gone, so SIGTERM has to clean up as Ctrl-C does.
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, signal.raise_signal, signal.SIGINT)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, sys.exit, 128 + signal.SIGTERM)
     results: Results = {title: {name: [] for name in systems} for title in loads}
     for number in range(options.rounds):
         async with AsyncExitStack() as stack:
