@@ -59,7 +59,7 @@ class Streams(BuildsWorkload):
                 member.spawn(pay(caller * 10**6 + number))
 
     async def final(self, client: Any) -> None:
-        await self._read_everywhere(client)  # The streams would change the data on which a build has to fail.
+        await self.read_everywhere(client)  # The streams would change the data on which a build has to fail.
 
     def check(self, process: Any, command: Any) -> None:
         super().check(process, command)

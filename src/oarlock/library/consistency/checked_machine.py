@@ -225,8 +225,8 @@ class CheckedMachine:
         _log.warning(
             "the code of %s %s, but the class declares no new version. If old and new code give a command "
             "different effects, answers that members give during the deployment may be taken back. To deploy "
-            "an edit safely, give all members a build first; or declare version=%d, and put the new logic "
-            "under `if oarlock.machine_version() >= %d`",
+            "an edit safely, give all members a build first (see build=); or declare version=%d, and put the "
+            "new logic under `if oarlock.machine_version() >= %d`",
             names + (f" and {len(edited) - NAMES_MAX} more" if len(edited) > NAMES_MAX else ""),
             how,
             self.code.version + 1,
