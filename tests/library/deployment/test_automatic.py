@@ -88,6 +88,7 @@ async def until_all_execute(shops: Any, in_force: str) -> None:
     await until(lambda: all(executes(build_of(each)) for each in shops.values()))
 
 
+@pytest.mark.promise
 async def test_an_edit_takes_effect_on_all_members_at_once(shops) -> None:
     await shops.start("abc", bank(), build=None)
     await shops.deploy("a", bank(fee=1), build=None)
