@@ -33,7 +33,8 @@ BLOCK = re.compile(r"^ *```(\w+)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 LINES = {
     line.partition("#")[0].strip().replace("d.toml", "a.toml").replace("10.0.0.4:", "10.0.0.1:")
     for kind, code in BLOCK.findall(TUTORIAL + GUIDES)
-    if kind == "sh"
+    # The commands for the data directory of a `Replica` have their own tests.
+    if kind == "sh" and "replica status data " not in code
     for line in code.splitlines()
 }
 """The commands. Those that copy or use the file of the new host d are written for a, like all others."""

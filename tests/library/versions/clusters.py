@@ -76,9 +76,9 @@ class Cluster:
 
         return await comes_true(lambda: asyncio.to_thread(fetch), OSError)
 
-    async def advance(self, clients):
+    async def advance(self, clients, members=MEMBERS):
         """Wait until clients have done more rounds, and members have computed more checksums of the state."""
-        goals = {name: await self.ask(name) + 2 for name in (*clients, *MEMBERS)}
+        goals = {name: await self.ask(name) + 2 for name in (*clients, *members)}
 
         async def reached():
             return all([await self.ask(name) >= goal for name, goal in goals.items()])
@@ -97,6 +97,15 @@ class Cluster:
             await self.stop(name)
             await self.start(name, release)
             await self.check()
+
+    async def give_builds_up(self):
+        """Deploy `build=False`. Meanwhile, some members stand by, and compute no checksums."""
+        for name in MEMBERS:
+            await self.stop(name)
+            await self.start(name, {"NO_BUILD": "1"})
+            await self.ask(name)  # It answers once it has started.
+            await self.advance(CLIENTS, members=())
+        await self.check()
 
     async def levels(self, names=MEMBERS):
         return {(await self.status(name))["machine"].get("level") for name in names}

@@ -24,6 +24,8 @@ async def test_a_cluster_is_upgraded_under_load_and_rolls_back(kind, tmp_path, t
         await cluster.deploy("a", NEW)
         await cluster.until_at_level(LEVEL)
         await cluster.deploy("bc", NEW)
+        if kind is LibraryCluster:
+            await cluster.give_builds_up()
         await cluster.deploy(MEMBERS, old)
         assert await cluster.levels() == {LEVEL}
         assert not [name for name in MEMBERS if TOO_OLD in cluster.log(name)]
