@@ -22,7 +22,10 @@ def pause_after(losses: int, timeout: float) -> float:
 
 
 def lost_error(losses: int) -> Busy:
-    """Return the answer for a session, which counts the losses because it outlives its member."""
+    """Return the error that tells a session of its command's losses.
+
+    The session keeps the count, because it outlives its member.
+    """
     error = Busy("the leader was lost before it had committed the command: retry later")
     error._losses = losses
     return error

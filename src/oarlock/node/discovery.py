@@ -49,7 +49,7 @@ class Decision(NamedTuple):
     agreed: int = 0
     """The digest to publish during the next round."""
     is_unanimous: bool = False
-    """Whether this member only waits for the one that bootstraps the cluster."""
+    """Whether all members agree, so that this one is only waiting for another to bootstrap the cluster."""
 
 
 def decide(own: Presence, survey: Survey, backup: int = 0) -> Decision:

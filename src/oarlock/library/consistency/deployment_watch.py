@@ -3,7 +3,7 @@
 A member's state is only overwritten without a majority if a deployment explains the difference. That
 knowledge has to outlast restarts, because a rollback or a crash may follow before the states are compared.
 
-The repair of undeclared edits is frozen: it gets no further cases, because `build=` prevents the differences
+The repair of undeclared edits is frozen: it gets no further cases, because builds prevent the differences
 that it could only repair afterwards.
 """
 

@@ -1,8 +1,8 @@
 """`WaitingRoom`: holds the workers' connections while a shared member starts.
 
 A start can wait for ever, for example with a wrong key for the backups. So the member has to notice that its
-workers have left, or the corrected program would join a member that still has the wrong key. But a start that
-began again with each attempt of a worker might never end, so it goes on while a worker may still come back.
+workers have left, or the corrected program would join a member that still has the wrong key. But a slow start
+might never end if each attempt of a worker began it again. So it goes on while a worker may still come back.
 """
 
 from __future__ import annotations

@@ -10,5 +10,5 @@ each slice.
 
 `initial` provides the fresh instance into which a snapshot is loaded. It makes `copies`, with `stand_ins` for
 connections, resets the caches, and keeps their `anchors` in the state. `settings` decides what commands could
-change, with `oarlock.machine.analysis`. `advice` words the declarations that settle a doubt.
+change, with `oarlock.machine.analysis`. Where that is unclear, `advice` tells the user what to declare.
 """

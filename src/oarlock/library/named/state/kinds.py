@@ -331,7 +331,7 @@ class DictKind(Keyed):
         return default if value is None else completed(value, self.schemas.table)
 
     def set(self, key: str, value: bytes, ttl: float | None = None, *, keep_ttl: bool = False) -> None:
-        """Set a key, which expires after `ttl` seconds, or never. With `keep_ttl`, its old TTL prevails."""
+        """Set a key, which expires after `ttl` seconds, if given. With `keep_ttl`, an existing TTL stays."""
         schemas: dict[bytes, bytes] = {}
         old, new = self.battery._items.get(key), strip(value, schemas)
         until = self.deadlines.until(key) if keep_ttl else math.inf
