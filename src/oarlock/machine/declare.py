@@ -157,7 +157,7 @@ def upgrade(to: int) -> Callable[[Function], Function]:
     """Mark a method that migrates the state when the cluster switches to the version `to`.
 
     The method takes no arguments and takes effect once, at the same log index on all members. Upgrades also
-    run in a new cluster, which starts at version 1. On SQLite or with a `build`, an upgrade that raises
+    run in a new cluster, which starts at version 1. On SQLite or with a build, an upgrade that raises
     changes nothing. Otherwise, the members stop applying entries until the code is fixed.
     """
     if check_version(to, "@oarlock.upgrade(to=…)") == 1:

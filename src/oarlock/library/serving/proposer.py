@@ -42,7 +42,7 @@ _GRANT_SECONDS = 0.05
 _SHARE = 0.1
 """No delay exceeds this fraction of the request's timeout, or of the lock's TTL."""
 _DELAY_MIN = 0.001
-"""On uvloop, a timer with a shorter delay has no `when`."""
+"""With a shorter delay, uvloop's `call_later` returns a handle that lacks the method `when`."""
 
 
 class Proposer:

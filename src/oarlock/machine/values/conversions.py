@@ -440,7 +440,7 @@ def _fields_of(tree: Tree, value: Any) -> dict[Any, Any] | None:
 
 
 def _has_objects(value: Any) -> bool:
-    """Whether a value is more than containers of scalars, so that it may have a row."""
+    """Whether a value is or contains an object with attributes, which could be a row of an ORM."""
     if type(value) in ATOMS or isinstance(value, enum.Enum):
         return False
     if isinstance(value, dict | list | tuple):
