@@ -69,10 +69,10 @@ def test_a_module_counts_if_the_class_uses_it(tmp_path, monkeypatch, outside, in
 
 
 BANK = """
-import enum, oarlock, pydantic, time, types
+import decimal, enum, oarlock, pydantic, time, types, typing
 FEE = 1
 tiers = (10, 20)
-settings = types.SimpleNamespace(tax=3, port=80)
+settings = types.SimpleNamespace(tax=3, port=80, rate=decimal.Decimal("0.5"))
 RULES = {"round": lambda total: total // 1}
 
 class Zone(enum.Enum):
@@ -81,6 +81,12 @@ class Zone(enum.Enum):
     @property
     def surcharge(self) -> int:
         return 40
+
+class Fare(typing.NamedTuple):
+    cents: int
+
+fares = {Zone.CITY: Fare(250), "others": {Fare(1), Zone.CITY, "a", "b", "c"}}
+minimum = Fare(90)
 
 class Payment(pydantic.BaseModel):
     zone: Zone
@@ -103,6 +109,7 @@ class Bank(oarlock.StateMachine):
     @oarlock.command
     def pay(self, payment: Payment) -> int:
         self.total += self.prices["oar"] - FEE  # a comment
+        self.total += int(settings.rate * fares[payment.zone].cents) + minimum.cents
         return RULES["round"](self.total) + settings.tax + tiers[0] + payment.zone.surcharge
 
     @oarlock.query
@@ -125,6 +132,9 @@ class Bank(oarlock.StateMachine):
         ("// 1", "// 2", "a function that commands call indirectly"),
         ("(10, 20)", "(10, 30)", "a table, an enum or a global setting"),
         ("tax=3", "tax=4", "a table, an enum or a global setting"),
+        ('"0.5"', '"0.6"', "a table, an enum or a global setting"),
+        ("Fare(250)", "Fare(260)", "a table, an enum or a global setting"),
+        ("Fare(90)", "Fare(95)", "a table, an enum or a global setting"),
         ("port=80", "port=81", ""),
         ('"oar": 5', '"oar": 6', "the setting prices"),
         ("who.strip()", "who.lower()", "a validator, a function that commands call indirectly"),

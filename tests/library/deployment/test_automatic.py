@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,16 @@ from tests.polling import until
 
 pytestmark = pytest.mark.slow
 shops = test_deployment.shops
+settings = SimpleNamespace(fee=0)
+
+
+class Till(oarlock.StateMachine):
+    balance: int = 0
+
+    @oarlock.command
+    def deposit(self, amount: int) -> int:
+        self.balance += amount - settings.fee
+        return self.balance
 
 
 def bank(fee: int = 0, host: str = "") -> Any:
@@ -153,6 +164,19 @@ async def test_an_edited_command_is_not_run_again_if_a_silent_member_may_have_an
     await shops.start("c", bank(), build=None)
     await until(lambda: all(each.health() for each in shops.values()))
     assert await deposit(shops["b"]) == 199
+
+
+async def test_a_replay_with_another_global_setting_takes_no_answer_back(shops, monkeypatch) -> None:
+    await shops.start("a", Till, build=None)
+    assert await deposit(shops["a"]) == 100
+    await crash(shops, "a")
+    with monkeypatch.context() as patch:
+        patch.setattr(settings, "fee", 1)
+        await shops.start("a", Till, build=None, waits=False)
+        await until(lambda: "has another result" in shops["a"].health().reason)
+        await shops.stop("a")
+    await shops.start("a", Till, build=None)
+    assert await deposit(shops["a"]) == 200
 
 
 async def test_a_deployment_corrects_a_class_whose_snapshots_fail(shops) -> None:

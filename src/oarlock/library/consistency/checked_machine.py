@@ -259,7 +259,10 @@ class CheckedMachine:
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:
             self.open()
-        self.replay.check_meaning(commands, inherited_at=self.tracker.inherited_at)
+        tracker = self.tracker
+        if self.applied_index < tracker.inherited_at and tracker.difference(tracker.tenure):
+            self.replay.is_unchanged = False  # The automatic build covers settings that `Code` does not.
+        self.replay.check_meaning(commands, inherited_at=tracker.inherited_at)
         self._note_date(commands)
         first = self.adapter.applied_index + 1
         if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.may_take_long:

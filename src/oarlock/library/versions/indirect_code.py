@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import OrderedDict, defaultdict
+from collections.abc import Iterator
 from contextlib import suppress
-from enum import EnumType
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum, EnumType
+from fractions import Fraction
 from functools import partial
 from inspect import getattr_static
 from types import FunctionType, MemberDescriptorType, ModuleType
@@ -12,15 +16,17 @@ from typing import Any, get_args, get_type_hints
 
 from oarlock.library.versions.code_identity import dotted_names
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.analysis.contents import Program, globals_of, is_known_library, is_machine
+from oarlock.machine.analysis.contents import Program, globals_of, is_known_library, is_machine, walk
 from oarlock.machine.analysis.reach import Reach
 from oarlock.machine.analysis.uses import CONSTRUCTORS, codes_in
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.records import Style, style_of
 from oarlock.machine.snapshots.settings import COMMANDS, checksum_of, methods_of
 
-_TABLES = (tuple, frozenset, list, set, dict)
+_TABLES = (tuple, frozenset, list, set, dict, defaultdict, OrderedDict)
+_SCALARS = (*ATOMS, Decimal, Fraction, Enum, date, time, timedelta)
 _MISSING = object()
 
 
@@ -45,13 +51,15 @@ def reached_by_commands(adapter: MachineAdapter) -> tuple[list[FunctionType], li
     if not adapter.backend.is_derived:  # Otherwise, the snapshots know which attributes are settings.
         names = {name for each in functions for code in codes_in(each.__code__) for name in code.co_names}
         tables += [each for each in attributes(machines[0]).items() if each[0] in names]
-    values = [each for each in tables if _is_table(each[1])]
+    values = [each for each in tables if type(each[1]) in _TABLES]
     values += [each for function in functions for each in _attributes_read_by(function)]
-    return functions, sorted({f"{name}={checksum_of(value)}" for name, value in values})
+    distinct = {(name, id(value)): value for name, value in values}  # Many functions may name a large table.
+    plain = [(name, value) for (name, _), value in distinct.items() if _is_plain(value)]
+    return functions, sorted({f"{name}={checksum_of(value)}" for name, value in plain})
 
 
 def _attributes_read_by(function: FunctionType) -> Iterator[tuple[str, Any]]:
-    """Yield the plain values that a function reads from global objects, without running any of their code."""
+    """Yield the scalars and tables that a function reads from global objects, without running their code."""
     for first, *rest in (each for code in codes_in(function.__code__) for each in dotted_names(code)):
         value, path = function.__globals__.get(first), first
         for name in rest:
@@ -60,8 +68,10 @@ def _attributes_read_by(function: FunctionType) -> Iterator[tuple[str, Any]]:
             owner, value, path = value, getattr_static(value, name, _MISSING), f"{path}.{name}"
             if type(value) is MemberDescriptorType and not issubclass(type(owner), type):
                 value = getattr(owner, name, _MISSING)
+            elif style_of(type(owner)) is Style.NAMED_TUPLE:
+                value = attributes(owner).get(name, value)
             is_object = not issubclass(type(owner), ModuleType | type)
-            if is_object and (type(value) in ATOMS or _is_table(value)):
+            if is_object and (issubclass(type(value), _SCALARS) or type(value) in _TABLES):
                 yield path, value
                 break
 
@@ -85,13 +95,9 @@ def _values_of(enum: Any) -> dict[str, Any]:
     return {name: each.value for name, each in enum.__members__.items()}
 
 
-def _is_table(value: Any) -> bool:
-    """Whether a value is a collection of plain values. An empty one is probably a cache."""
-    return type(value) in _TABLES and bool(value) and _is_plain(value, depth=4)
-
-
-def _is_plain(value: Any, depth: int) -> bool:
-    if type(value) not in _TABLES:
-        return type(value) in ATOMS
-    items: Iterable[Any] = value.items() if type(value) is dict else value
-    return depth > 0 and all(_is_plain(each, depth - 1) for each in items)
+def _is_plain(value: Any) -> bool:
+    """Whether a value has only scalars, tables and records. An empty table is probably a cache."""
+    if type(value) in _TABLES and not value:
+        return False
+    classes = map(type, walk([value]))
+    return all(each in _TABLES or issubclass(each, _SCALARS) or style_of(each) for each in classes)
