@@ -97,7 +97,7 @@ _REPORTS_MAX = 20
 """Maximum number of commands for which a mismatch is logged."""
 _DETERMINISM = (
     "Commands must be deterministic: a command must not depend on the time, on random numbers, on the order "
-    "of sets or on its machine, and its code may only change with a new build= or with "
+    "of sets or on its machine, and its code may only change with a new build or with "
     "oarlock.machine_version()"
 )
 _SAME_SQLITE = "They have run the same statements: check their disks, and that they have the same SQLite"
