@@ -48,7 +48,7 @@ from oarlock.runtime.abilities import Abilities
 from oarlock.runtime.pauses import watch_pauses
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.runtime.runtime import Runtime
-from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime.settings import UNWATCHED_INTERVAL, Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.status import Status
 from oarlock.storage import DataDir
 from oarlock.storage.archive import Archive
@@ -190,7 +190,10 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
 
     def _config_for(self, backend: Backend) -> Config:
         """Return the core's settings for a kind of state."""
-        return msgspec.structs.replace(self.config, keep_uncovered=backend.may_omit_state)
+        # compat-peer: 0.10, whose shared member refuses a worker that has this interval in its `config`
+        return msgspec.structs.replace(
+            self.config, keep_uncovered=backend.may_omit_state, unwatched_interval=UNWATCHED_INTERVAL
+        )
 
     async def _start(
         self,
