@@ -60,10 +60,12 @@ class Healer:
 
         Until then, a deployment that stops another member could cost the cluster its majority.
         """
-        runtime, voters = self._runtime, self._runtime.committed_configuration.voters
+        runtime, committed = self._runtime, self._runtime.committed_configuration
+        voters = committed.voters
         # The configuration on its disk may be from before its eviction.
         is_current = runtime.startup.is_finished(Step.CATCH_UP)
-        if not self._was_whole and is_current and runtime.node_id in runtime.committed_configuration.ids:
+        # In a joint configuration, the old voters still need a majority without this member.
+        if not self._was_whole and is_current and runtime.node_id in committed.ids and not committed.joint:
             # Until it is evicted, the voter that this member replaces still counts towards the majority.
             has_seat = runtime.node_id in voters and len(voters) <= self._voters
             others = (voter for voter in voters if voter != runtime.node_id)
