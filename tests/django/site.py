@@ -1,77 +1,24 @@
-"""`Site`: runs the processes of the Django project in `project/`, with Django 6 or with the backport."""
+"""`Site`: runs the processes of the Django project in `project/`, with or without the backport."""
 
 from __future__ import annotations
 
 import fcntl
 import json
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-import pytest
-
-from tests import tiers
 from tests.fork_server import ALSO_PRELOAD
 from tests.polling import PATIENCE, insist
-from tests.settings import download_failed
 
-ROOT = Path(__file__).parents[2]
 MANAGE = Path(__file__).parent / "project/manage.py"
-
-
-class Framework(NamedTuple):
-    package: str
-    python: str = sys.executable
-    path: str = ""
-
-    def environment(self) -> dict[str, str]:
-        modules = "django.core.management django.urls django.utils.log django.views.debug"
-        return {**os.environ, "FRAMEWORK": self.package, "PYTHONPATH": self.path, ALSO_PRELOAD: modules}
-
-
-BACKPORT = Framework("django_tasks")
-
-
-def django_6() -> Framework:
-    """Install Django 6 below the virtual environment, once, with a Python that is new enough."""
-    tiers.needs("peers")
-    home, pins = Path(sys.prefix) / "django6", ROOT / "requirements/django6.txt"
-    python = sys.executable if sys.version_info >= (3, 12) else str(home / "python/bin/python")
-    stamp, packages = home / "installed.txt", home / "packages"
-    with pins.open() as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (stamp.exists() and stamp.read_text() == pins.read_text()):
-            shutil.rmtree(home, ignore_errors=True)
-            if python != sys.executable:
-                if not shutil.which("micromamba"):
-                    pytest.skip("Django 6 needs Python 3.12, or micromamba to install it")
-                _install(
-                    "micromamba",
-                    "create",
-                    "-yq",
-                    "-p",
-                    home / "python",
-                    "-c",
-                    "conda-forge",
-                    "python=3.12",
-                    "pip",
-                )
-            pip = (python, "-m", "pip")  # An older pip, such as Debian's, does not run on that Python.
-            _install(*pip, "install", "-q", "--no-deps", "--no-compile", "--target", packages, "-r", pins)
-            stamp.write_text(pins.read_text())
-    return Framework("django.tasks", python, f"{packages}{os.pathsep}{ROOT / 'src'}")
-
-
-def _install(*command: Any) -> None:
-    try:
-        subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=True, timeout=200)
-    except (OSError, subprocess.SubprocessError) as error:
-        download_failed(f"Django 6 cannot be installed: {error} {getattr(error, 'stderr', '')}")
+DJANGO, BACKPORT = "django.tasks", "django_tasks"
+"""The packages from which a project can import the tasks framework."""
+PRELOADED = {ALSO_PRELOAD: "django.core.management django.urls django.utils.log django.views.debug"}
 
 
 class Raised(Exception):
@@ -81,7 +28,7 @@ class Raised(Exception):
 class Site:
     """A console, which plays the web server, and any number of workers."""
 
-    def __init__(self, directory: Path, framework: Framework, **environment: str) -> None:
+    def __init__(self, directory: Path, framework: str = DJANGO, **environment: str) -> None:
         self.directory, self.framework, self.environment = directory, framework, environment
         self._stack = ExitStack()
         self._console: subprocess.Popen[str] | None = None
@@ -95,9 +42,9 @@ class Site:
     def start(self, *arguments: str, pipe: int | None = None, **environment: str) -> subprocess.Popen[str]:
         with (self.directory / "log").open("a") as log:
             process = subprocess.Popen(
-                [self.framework.python, str(MANAGE), *arguments],
+                [sys.executable, str(MANAGE), *arguments],
                 cwd=self.directory,
-                env=self.framework.environment() | self.environment | environment,
+                env=os.environ | PRELOADED | {"FRAMEWORK": self.framework} | self.environment | environment,
                 stdin=pipe,
                 stdout=pipe or log,
                 stderr=log,

@@ -17,7 +17,7 @@ import pytest
 from oarlock.cli import run
 from oarlock.library.config_files import ClientFile, read_file
 from oarlock.sync import connect
-from tests.django.site import BACKPORT, Site, is_running, stop
+from tests.django.site import Site, is_running, stop
 from tests.polling import PATIENCE, insist
 from tests.ready.three_members import Members
 
@@ -33,7 +33,7 @@ def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
 @pytest.fixture
 def site(members: Members, tmp_path: Path, fork_programs: None) -> Iterator[Site]:
     options = msgspec.json.encode({"CLUSTER": members.client_file, "PREFIX": tmp_path.name}).decode()
-    with closing(Site(tmp_path, BACKPORT, OPTIONS=options)) as site:
+    with closing(Site(tmp_path, OPTIONS=options)) as site:
         yield site
 
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.django.site import Framework, stop
+from tests.django.site import PRELOADED, stop
 from tests.library.remote.test_guides import programs, save
 from tests.polling import PATIENCE, insist
 from tests.test_docs import ROOT, blocks
@@ -31,13 +33,12 @@ print(status(send_again_tomorrow(18)))
 
 
 @pytest.mark.promise
-def test_the_guide(framework: Framework, oarlock_member: Any, tmp_path: Path, capsys: Any) -> None:
+def test_the_guide(oarlock_member: Any, tmp_path: Path, capsys: Any) -> None:
     settings, *modules, inspection = programs("django-tasks")
-    settings = settings.replace('"store"', '"store", "django_tasks"')
     save(tmp_path, [settings + DATABASE, *modules])
     (tmp_path / "manage.py").write_text((ROOT / "examples/django_tasks/manage.py").read_text())
-    options = {"cwd": tmp_path, "env": framework.environment()}
-    shell = [framework.python, "manage.py", "shell", "-v0", "-c", ORDERS]
+    options = {"cwd": tmp_path, "env": os.environ | PRELOADED}
+    shell = [sys.executable, "manage.py", "shell", "-v0", "-c", ORDERS]
     assert subprocess.check_output(shell, timeout=PATIENCE, **options) == b"READY\n"
     exec(inspection, {})
     assert capsys.readouterr().out == "store.tasks send_receipt [[18],{}]\n"
@@ -47,18 +48,16 @@ def test_the_guide(framework: Framework, oarlock_member: Any, tmp_path: Path, ca
         assert sorted(re.findall(r"receipt for order (\d+)", str(results))) == ["17", "18"]
 
     [command] = blocks(ROOT / "docs/guide/library/django-tasks.md", "sh")
-    with subprocess.Popen([framework.python, *command.split()[1:]], **options) as worker:
+    with subprocess.Popen([sys.executable, *command.split()[1:]], **options) as worker:
         try:
             insist(both_were_sent)
         finally:
             assert stop(worker) == 0
 
 
-@pytest.mark.peers
-@pytest.mark.parametrize("framework", ["Django 6"], indirect=True)
-def test_the_example(framework: Framework, oarlock_member: Any) -> None:
-    command = [framework.python, ROOT / "examples/django_tasks/demo.py"]
-    output = subprocess.check_output(command, env=framework.environment(), text=True, timeout=2 * PATIENCE)
+def test_the_example(oarlock_member: Any) -> None:
+    command = [sys.executable, ROOT / "examples/django_tasks/demo.py"]
+    output = subprocess.check_output(command, env=os.environ | PRELOADED, text=True, timeout=2 * PATIENCE)
     assert output.splitlines() == [
         "total: SUCCESSFUL: 12",
         "ask_supplier: FAILED: TimeoutError: the task was killed at its time limit of 3 s",

@@ -1,4 +1,4 @@
-"""Real workers run the tasks of a Django project, with Django 6 and with the backport."""
+"""Real workers run the tasks of a Django project, with and without the backport."""
 
 from __future__ import annotations
 
@@ -11,22 +11,18 @@ from typing import Any
 
 import pytest
 
-from tests.django.site import Raised, Site, is_running, stop
+from tests.django.site import BACKPORT, DJANGO, Raised, Site, is_running, stop
 from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.processes
-DJANGO_6, BACKPORT_ON_6 = (
-    pytest.param(each, marks=pytest.mark.peers) for each in ("Django 6", "backport on Django 6")
-)
-on_both = pytest.mark.parametrize("framework", ["backport", DJANGO_6], indirect=True)
-on_django_6 = pytest.mark.parametrize("framework", [DJANGO_6], indirect=True)
+on_both = pytest.mark.parametrize("framework", [DJANGO, BACKPORT])
 
 QUEUE, RESULTS = "django/default/queue/default", "django/default/results"
 
 
-@pytest.mark.parametrize("framework", ["backport", DJANGO_6, BACKPORT_ON_6], indirect=True)
+@on_both
 def test_a_task_goes_through_its_states_and_signals(site: Site, oarlock_member: Any) -> None:
-    assert site("type(note).__module__") == f"{site.framework.package}.base"
+    assert site("type(note).__module__") == f"{site.framework}.base"
     with site.gate_closed():
         enqueued = site("hold.using(priority=7).enqueue(value=('é', 2**70, None))")
         assert (enqueued["status"], enqueued["attempts"]) == ("READY", 0)
@@ -52,7 +48,6 @@ def test_a_task_goes_through_its_states_and_signals(site: Site, oarlock_member: 
             site(f"backend.get_result({missing!r})")
 
 
-@on_django_6
 def test_priorities_queues_and_deferring_decide_what_runs(site: Site, oarlock_member: Any) -> None:
     site("[note.using(priority=each).enqueue(each) for each in (0, -100, 100, 5)]")
     later = site("note.using(run_after=timezone.now() + timedelta(days=7)).enqueue('later')")
@@ -95,7 +90,6 @@ def test_async_calls_failures_and_database_connections(site: Site) -> None:
     assert "ValueError: no stock" in site.log()
 
 
-@on_django_6
 def test_a_task_over_its_time_limit_ends_with_its_programs(site: Site) -> None:
     site.worker("--time-limit 2")
     hanging, following = site("[hang.enqueue(), note.enqueue(1)]")

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.django.site import BACKPORT, Raised, Site
+from tests.django.site import Raised, Site
 
 pytestmark = pytest.mark.processes
 
@@ -39,7 +39,7 @@ def test_the_debug_page_does_not_show_the_content_of_a_clients_file(
     tmp_path: Path, fork_programs: None
 ) -> None:
     content = 'endpoints = ["http://127.0.0.1:1"]\ntoken = "5ec7e7"\n'
-    with closing(Site(tmp_path, BACKPORT, OPTIONS=json.dumps({"CLUSTER": content}))) as site:
+    with closing(Site(tmp_path, OPTIONS=json.dumps({"CLUSTER": content}))) as site:
         reporter = "import_module('django.views.debug').get_default_exception_reporter_filter()"
         shown = [
             site(f"{reporter}.cleanse_setting('TASKS', import_module('settings').TASKS)"),

@@ -2,10 +2,7 @@
 
 import time
 
-try:
-    from django.tasks import task
-except ImportError:  # before Django 6
-    from django_tasks import task
+from django.tasks import task
 
 
 @task(queue_name="mail")

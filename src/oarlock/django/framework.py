@@ -1,10 +1,9 @@
-"""The names of the tasks framework, from Django 6 or from the backport `django-tasks`."""
+"""The names of the tasks framework, from Django or from the backport `django-tasks`."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from importlib import import_module
-from importlib.util import find_spec
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
@@ -15,11 +14,7 @@ def _choose() -> str:
     with suppress(ImproperlyConfigured):  # Tools import modules without any settings.
         if any(app.partition(".")[0] == "django_tasks" for app in settings.INSTALLED_APPS):
             return "django_tasks"
-    if find_spec("django.tasks"):
-        return "django.tasks"
-    if find_spec("django_tasks"):
-        return "django_tasks"
-    raise ImportError("oarlock.django needs Django 6, or the backport: pip install django-tasks")
+    return "django.tasks"
 
 
 _PACKAGE = _choose()
