@@ -66,7 +66,7 @@ async def next_write(endpoints: list[str]) -> float:
                 await channel.connect(WRITE_TIMEOUT)
                 await channel.unary(PUT, request, timeout=WRITE_TIMEOUT)
                 return time.monotonic()
-            except (RpcError, OSError):
+            except RpcError, OSError:
                 await asyncio.sleep(0.01)
             finally:
                 await channel.close()

@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from harness.meters import cpu_seconds
 from oarlock.client import Client
@@ -19,8 +18,6 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import HOST, OARLOCK, TIMEOUT, MemberProcess, PortReservation, ProcessCluster
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -37,7 +34,7 @@ def etcd_program(executable: Path) -> tuple[str, ...]:
     return (str(executable.absolute()), "--log-level", "error")
 
 
-def in_turn(systems: list[T], round_number: int) -> list[T]:
+def in_turn[T](systems: list[T], round_number: int) -> list[T]:
     """Return the order for a round, so that each system goes first in turn."""
     first = round_number % len(systems)
     return systems[first:] + systems[:first]

@@ -108,7 +108,7 @@ def _seconds(run_after: datetime) -> float:
     """Convert a time, unless workers and `get_result` could not convert it back. Raises `InvalidTask`."""
     try:
         _datetime(seconds := run_after.timestamp())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise InvalidTask(f"run_after is out of range: {run_after}. Use None to run the task now") from None
     return seconds
 

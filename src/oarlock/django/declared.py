@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+from annotationlib import Format
 from collections.abc import Mapping, Sequence
 from importlib import import_module
 from typing import Any
@@ -11,13 +12,6 @@ from typing import Any
 from django.apps import apps
 
 from oarlock.django.framework import InvalidTask, Task
-
-_SIGNATURE_OPTIONS: dict[str, Any] = {}
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    # A parameter's type may be imported only under `TYPE_CHECKING`.
-    _SIGNATURE_OPTIONS["annotation_format"] = Format.FORWARDREF
 
 
 def find_task(module: str, name: str) -> Any:
@@ -35,10 +29,10 @@ def check_arguments(task: Any, args: Sequence[object], kwargs: Mapping[str, obje
     """Raise `TypeError` if a task's function does not take these arguments."""
     context = [None] if task.takes_context else []
     try:
-        # A decorator may take other arguments than the function that it wraps.
-        inspect.signature(task.func, follow_wrapped=False, **_SIGNATURE_OPTIONS).bind(
-            *context, *args, **kwargs
-        )
+        # A decorator may take other arguments than the function that it wraps, and a parameter's type may be
+        # imported only under `TYPE_CHECKING`.
+        signature = inspect.signature(task.func, follow_wrapped=False, annotation_format=Format.FORWARDREF)
+        signature.bind(*context, *args, **kwargs)
     except TypeError as error:
         raise TypeError(f"{task.module_path}(): {error}") from None
 
