@@ -105,7 +105,7 @@ async def serve(replica: oarlock.Replica[Hall], port: int) -> int:
                     break  # A web page can make a browser connect, and put commands into a request's body.
                 writer.write((await answer(replica, line.decode("utf-8", "replace"))).encode() + b"\n")
                 await writer.drain()
-        except (ConnectionError, ValueError, asyncio.CancelledError):
+        except ConnectionError, ValueError, asyncio.CancelledError:
             pass  # the client disconnected, its line is too long, or this member is stopping
         finally:
             writer.close()

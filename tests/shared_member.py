@@ -11,7 +11,7 @@ def command_of(process: int) -> bytes:
     """Return the command line of a process, or nothing if there is no such process."""
     try:
         return Path(f"/proc/{process}/cmdline").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return b""
 
 
@@ -19,7 +19,7 @@ def member_in(directory: Path) -> int | None:
     """Return the process that runs the member in a data directory, or None if there is none."""
     try:
         process = int((directory / "LOCK").read_text())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
     return process if os.fsencode(directory) in command_of(process) else None
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from importlib import import_module
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, ReadOnly, TypeAliasType
 
 import attrs
 import hpack
@@ -30,7 +30,6 @@ from celery import Celery
 from celery.backends.base import BaseKeyValueStoreBackend as Backend
 from celery.beat import Scheduler
 from kombu.transport.virtual.exchange import TopicExchange
-from typing_extensions import ReadOnly, TypeAliasType
 
 from oarlock.host.concurrency.termination import is_shutdown
 from oarlock.library.consistency import outside_state

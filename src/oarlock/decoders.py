@@ -11,11 +11,10 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
-T = TypeVar("T")
 _lock = threading.RLock()
 
 if hasattr(os, "register_at_fork"):  # A child must inherit neither a held lock nor a half-prepared type.
@@ -39,7 +38,7 @@ def _preparing() -> Iterator[None]:
         ) from None
 
 
-def json_decoder(
+def json_decoder[T](
     type_: type[T], dec_hook: Callable[[type, Any], Any] | None = None
 ) -> msgspec.json.Decoder[T]:
     """Return a decoder for JSON. Raises `TypeError` if the type cannot be decoded."""
@@ -47,7 +46,7 @@ def json_decoder(
         return msgspec.json.Decoder(type_, dec_hook=dec_hook)
 
 
-def msgpack_decoder(
+def msgpack_decoder[T](
     type_: type[T], dec_hook: Callable[[type, Any], Any] | None = None
 ) -> msgspec.msgpack.Decoder[T]:
     """Return a decoder for MessagePack. Raises `TypeError` if the type cannot be decoded.

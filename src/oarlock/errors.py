@@ -55,7 +55,7 @@ from __future__ import annotations
 import enum
 import math
 from pathlib import Path
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 import msgspec
 
@@ -87,10 +87,7 @@ class OarlockError(Exception):
     _code = "oarlock_error"
 
 
-_Error = TypeVar("_Error", bound=OarlockError)
-
-
-def with_code(error: _Error, code: str) -> _Error:
+def with_code[Error: OarlockError](error: Error, code: str) -> Error:
     """Give an error a more specific code than that of its class, and return the error."""
     error.code = code
     return error

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import TypeVar
 
 import pytest
 from google.protobuf.message import Message
@@ -17,7 +16,6 @@ from tests.polling import eventually
 
 pytestmark = pytest.mark.processes
 
-Response = TypeVar("Response", bound=Message)
 _Leader = election_pb2.LeaderKey
 
 
@@ -27,7 +25,7 @@ class Services:
     def __init__(self, channel: Channel) -> None:
         self.channel = channel
 
-    async def _call(
+    async def _call[Response: Message](
         self, method: str, request: Message, response: type[Response], timeout: float = 60
     ) -> Response:
         return response.FromString(

@@ -191,7 +191,7 @@ class Run:
         await self.stop(name, how)
         try:
             await self.start(name, release)
-        except (oarlock.IncompatibleCode, oarlock.Stopped):
+        except oarlock.IncompatibleCode, oarlock.Stopped:
             if must_work:
                 raise
             await self.stop(name, "refused")

@@ -222,7 +222,7 @@ async def votes(member: MemberProcess) -> bool:
         async with Client(member.endpoint, timeout=5.0, retry=False) as client:
             await client.put(f"returned/{member.name}", "")
             members = (await client.members()).members
-    except (OarlockError, OSError):
+    except OarlockError, OSError:
         return False
     return [found.is_learner for found in members if found.name == member.name] == [False]
 
@@ -235,7 +235,7 @@ async def agrees(member: MemberProcess, members: Sequence[MemberProcess]) -> boo
         try:
             async with Client(each.endpoint, timeout=5.0, retry=False) as client:
                 answer = await client.hash_kv(revision)
-        except (OarlockError, OSError):
+        except OarlockError, OSError:
             if each is member:
                 return False
         else:

@@ -98,7 +98,7 @@ async def send(port: int, data: bytes, reads: float = 2.0) -> bytes:
                     received += chunk
         finally:
             writer.transport.abort()
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         pass
     return received
 

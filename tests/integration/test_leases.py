@@ -85,7 +85,7 @@ class Keeper:
                         await self._renew(channel)
                     self.safe_until = began + TTL
                     await asyncio.sleep(began + TTL / 3 - time.monotonic())
-            except (OarlockError, OSError, TimeoutError):
+            except OarlockError, OSError, TimeoutError:
                 await asyncio.sleep(0.05)
             finally:
                 await channel.close()

@@ -49,7 +49,7 @@ async def write(client: Client, chance: random.Random) -> None:
         puts = [txn.put(f"{PREFIX}{key}", str(size)) for key in chance.sample(range(100), size)]
         try:
             await client.txn(then=puts)
-        except (OutcomeUnknown, RequestTimeout):
+        except OutcomeUnknown, RequestTimeout:
             pass  # the watches will show whether it was applied
         await asyncio.sleep(0.04)
 

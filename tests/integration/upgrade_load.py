@@ -15,7 +15,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.client import Client, txn
 from oarlock.client.results import KeyValue
@@ -25,7 +25,6 @@ from oarlock.linearizability import KV, Operation, check
 from tests.pace import Pace
 from tests.polling import PATIENCE, eventually
 
-Result = TypeVar("Result")
 REGISTERS = 5
 _END = "~"
 PAUSE = 0.02
@@ -107,7 +106,7 @@ class Load:
         async with Client(endpoints, timeout=PATIENCE) as client:
             yield client
 
-    async def _persist(self, name: str, ask: Callable[[], Awaitable[Result]]) -> Result:
+    async def _persist[Result](self, name: str, ask: Callable[[], Awaitable[Result]]) -> Result:
         """Make a request, and repeat it if it fails. A time limit only shows that the machine is busy."""
         attempts = 0
         while True:

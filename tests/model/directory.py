@@ -305,7 +305,7 @@ def wait(cause: LossCause | None, stored: bool, knows_peers: bool, reply: type[E
                     _run(member._open_eventually(None if stored else SuspectDataError(suspicion)))
                 else:
                     _run(member._request_join(urls_at(1), "", lost=False))
-        except (DataLost, UsageError):
+        except DataLost, UsageError:
             return Wait.EXITS
     return Wait.EXAMINES if cause and member.round_seconds is not None else Wait.LASTS
 

@@ -6,15 +6,13 @@ import gc
 from collections import deque
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeVar
-
-S = TypeVar("S", bound=Hashable)
+from typing import Protocol
 
 STATES_MAX = 500_000
 """So many states take a few minutes, and a few gigabytes."""
 
 
-class Model(Protocol[S]):
+class Model[S: Hashable](Protocol):
     """A finite state machine, and the properties that it should have."""
 
     initial: S
@@ -27,7 +25,7 @@ class Model(Protocol[S]):
 
 
 @dataclass(frozen=True)
-class Result(Generic[S]):
+class Result[S: Hashable]:
     """What an exploration has found."""
 
     states: int
@@ -53,7 +51,7 @@ class Result(Generic[S]):
         return "\n".join((f"violated after {self.states:,} states: {self.violation}", *steps))
 
 
-def explore(model: Model[S], states_max: int = STATES_MAX) -> Result[S]:
+def explore[S: Hashable](model: Model[S], states_max: int = STATES_MAX) -> Result[S]:
     """Explore a model until a state violates a property, no state is left, or there are too many."""
     reached_by: dict[S, tuple[S, str] | None] = {model.initial: None}
     collects = gc.isenabled()
@@ -71,7 +69,7 @@ def explore(model: Model[S], states_max: int = STATES_MAX) -> Result[S]:
     return Result(len(reached_by), violation, tuple(reversed(trace)), state, taken, complete)
 
 
-def _search(
+def _search[S: Hashable](
     model: Model[S], reached_by: dict[S, tuple[S, str] | None], states_max: int
 ) -> tuple[S, str, bool]:
     state = model.initial

@@ -138,7 +138,7 @@ class Clients:
         through.add((member.id, member.incarnation))
         try:
             self._hand_in(member, (command,))
-        except (NotLeader, Busy):
+        except NotLeader, Busy:
             return
         member.touched()
 
@@ -209,7 +209,7 @@ class Clients:
             return 0
         try:
             chosen = raft.transfer_leadership(target, member.clock())
-        except (NotLeader, ChangeRefused):
+        except NotLeader, ChangeRefused:
             return 0
         member.touched()
         return chosen
@@ -226,7 +226,7 @@ class Clients:
         self.reads[context] = Read(member.id, member.incarnation, len(self.cluster.observer.history))
         try:
             raft.read(context, member.clock())
-        except (NotLeader, Busy):
+        except NotLeader, Busy:
             self.reads[context].state = "refused"
             return None
         member.touched()

@@ -92,9 +92,7 @@ class CutTransport(ChannelTransport):
             return True
         return super().receive(group, message)
 
-    async def fetch_snapshot(
-        self, group: int, source: int, index: int, offset: int
-    ) -> AsyncGenerator[bytes, None]:
+    async def fetch_snapshot(self, group: int, source: int, index: int, offset: int) -> AsyncGenerator[bytes]:
         other = self._network.find(CLUSTER, source)
         if other is None:
             raise ConnectionRefusedError(f"{source} is away")

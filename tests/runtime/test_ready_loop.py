@@ -197,9 +197,7 @@ class Bench:
 
     def serve_snapshots(self, group: int, open_snapshot: Any) -> None: ...
 
-    async def fetch_snapshot(
-        self, group: int, source: int, index: int, offset: int
-    ) -> AsyncGenerator[bytes, None]:
+    async def fetch_snapshot(self, group: int, source: int, index: int, offset: int) -> AsyncGenerator[bytes]:
         self.events.append(f"fetch {index} from {source}")
         yield SNAPSHOT[offset:]
 

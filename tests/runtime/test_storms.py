@@ -160,7 +160,7 @@ class Storm:
         runtime = node.runtime
         try:
             await runtime.barrier(timeout=self.random.uniform(0.5, 20.0) * ELECTION_TIMEOUT)
-        except (RequestTimeout, Stopped, Busy):
+        except RequestTimeout, Stopped, Busy:
             return
         if node.runtime is runtime:
             self.reads += 1
@@ -172,7 +172,7 @@ class Storm:
         runtime = node.runtime
         try:
             await runtime.barrier(timeout=5 * ELECTION_TIMEOUT, max_staleness=bound)
-        except (RequestTimeout, Stopped, Busy):
+        except RequestTimeout, Stopped, Busy:
             return
         if node.runtime is runtime:
             self.stale_reads += 1
@@ -203,7 +203,7 @@ class Storm:
                     try:
                         await node.runtime.transfer_leadership(0, 5 * ELECTION_TIMEOUT)
                         self.transfers += 1
-                    except (NotLeader, ChangeRefused, RequestTimeout, Stopped):
+                    except NotLeader, ChangeRefused, RequestTimeout, Stopped:
                         pass
 
     async def enter(self, node_id: int) -> None:

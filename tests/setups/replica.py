@@ -17,7 +17,8 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from oarlock.library.replica import M, Replica
+from oarlock.library.replica import Replica
+from oarlock.machine import Machine, StateMachine
 from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import comes_true, have_started
@@ -28,7 +29,7 @@ _COMMON = ("secret", "tls", "election_timeout", "heartbeat_interval", "request_t
 """The settings that companions take from the member under test."""
 
 
-class SetupReplica(Replica[M]):
+class SetupReplica[M: StateMachine | Machine](Replica[M]):
     setup: Setup
     directory: Path
     """Holds the data of a shared member that would otherwise have no disk."""

@@ -177,8 +177,8 @@ RUNTIME = (
         "read_served_while_the_leader_is_unknown",
         "6.4: without a leader a read waits",
         Reads.ask,
-        "except (NotLeader, Busy):\n        return",
-        "except (NotLeader, Busy):\n        waiting, self.queued = self.queued, []\n        "
+        "except NotLeader, Busy:\n        return",
+        "except NotLeader, Busy:\n        waiting, self.queued = self.queued, []\n        "
         "for waiter in waiting:\n            self._finish(waiter, None)\n        return",
     ),
     Mutation(

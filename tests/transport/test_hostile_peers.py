@@ -249,7 +249,7 @@ async def test_handshakes_above_the_limit_are_closed_at_once(
             try:
                 assert await answer(reader) == HelloAccepted(1)
                 break
-            except (AssertionError, ConnectionError):
+            except AssertionError, ConnectionError:
                 await asyncio.sleep(0.01)
     writer.close()
 

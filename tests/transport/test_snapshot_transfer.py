@@ -57,7 +57,7 @@ async def fetcher(of: Member, node_id: int = 2, **changes: Any) -> TcpTransport:
     return transport
 
 
-async def whole(chunks: AsyncGenerator[bytes, None]) -> bytes:
+async def whole(chunks: AsyncGenerator[bytes]) -> bytes:
     async with asyncio.timeout(60), aclosing(chunks):
         return b"".join([chunk async for chunk in chunks])
 

@@ -102,7 +102,7 @@ def size_of(value: str | bytes) -> int:
 def _time_of(eta: object) -> float | None:
     try:
         return float(maybe_make_aware(datetime.fromisoformat(str(eta))).timestamp()) if eta else None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None  # The worker reports it.
 
 
@@ -110,7 +110,7 @@ def priority_in(properties: dict[str, Any]) -> int:
     """Return a message's priority. As on Redis, one that is not a number is 0."""
     try:
         return int(properties["priority"])
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return 0
 
 

@@ -48,7 +48,7 @@ def changes(
                 found = read_many(stored, list(pending))
             else:
                 found = stored.watch_many(keys).wait_while(known, None if left == math.inf else left)
-        except (RequestTimeout, OutcomeUnknown, Busy):
+        except RequestTimeout, OutcomeUnknown, Busy:
             found = {}
             time.sleep(0 if is_last else _PAUSE_SECONDS)
         except UsageError:  # The values may not fit into one response.

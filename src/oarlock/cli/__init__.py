@@ -201,7 +201,7 @@ def run(arguments: list[str]) -> int:
             print(error.format_message())
             return 0
         return _fail(error.format_message(), code_of(error))
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return 130
     except OarlockError as error:
         return _fail(explained(error), 2 if isinstance(error, UsageError | DataDirError) else 1)

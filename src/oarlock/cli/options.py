@@ -5,21 +5,20 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from oarlock.cli.failure import ETCD_SERVER, set_hints
 from oarlock.errors import UsageError
 
-Command = TypeVar("Command", bound=Callable[..., Any])
 Decorator = Callable[[Any], Any]
 
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
 FORMATS = ("simple", "json", "table", "fields", "protobuf")
 
 
-def together(*options: Decorator) -> Callable[[Command], Command]:
+def together[Command: Callable[..., Any]](*options: Decorator) -> Callable[[Command], Command]:
     """Combine options into one decorator. `--help` lists the options in the given order."""
 
     def add(function: Command) -> Command:
@@ -124,7 +123,9 @@ def _ignored_options() -> Iterator[Decorator]:
         yield _option(name, expose_value=False, metavar="…", help=f"Ignored: {why}")
 
 
-def client_options(default: str | None = "simple") -> Callable[[Command], Command]:
+def client_options[Command: Callable[..., Any]](
+    default: str | None = "simple",
+) -> Callable[[Command], Command]:
     """etcdctl's global options, for every command that contacts servers.
 
     Args:

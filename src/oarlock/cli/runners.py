@@ -5,14 +5,12 @@ from __future__ import annotations
 import signal
 from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from oarlock.cli.failure import Failure
 
 if TYPE_CHECKING:
     pass
-
-Result = TypeVar("Result")
 
 
 @contextmanager
@@ -27,7 +25,7 @@ def interruptible() -> Iterator[None]:
         yield
 
 
-def run_async(main: Coroutine[Any, Any, Result]) -> Result:
+def run_async[Result](main: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine to completion on uvloop, or on asyncio's loop where uvloop is missing (Windows).
 
     SIGTERM and SIGHUP cancel the coroutine, as Ctrl-C does. After the coroutine has cleaned up,

@@ -11,7 +11,7 @@ import ssl as tls
 import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
@@ -24,9 +24,7 @@ from oarlock.errors import OutcomeUnknown, RequestTimeout
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, ClientStream, RpcError, StatusCode
 
-Response = TypeVar("Response", bound=Message)
-Result = TypeVar("Result")
-Attempt = Callable[[Channel, Token, float], Awaitable[Result]]
+type Attempt[Result] = Callable[[Channel, Token, float], Awaitable[Result]]
 """A function that makes one attempt at a call, given a channel, the auth token and a timeout in seconds."""
 
 BACKOFF_MIN = 0.02
@@ -60,7 +58,7 @@ class Calls:
         self._abandoned: list[int] = []
         """The leases that this client failed to renew or revoke, which may still exist after an outage."""
 
-    async def call(
+    async def call[Response: Message](
         self,
         method: str,
         request: Message,
@@ -97,7 +95,9 @@ class Calls:
 
         return await self._with_retries(attempt, write, timeout)
 
-    async def _with_retries(self, attempt: Attempt[Result], write: bool, timeout: float | None) -> Result:
+    async def _with_retries[Result](
+        self, attempt: Attempt[Result], write: bool, timeout: float | None
+    ) -> Result:
         """Retry until an attempt succeeds, a retry would be unsafe, or the timeout expires."""
         pool = self._pool
         connections = pool.here()
@@ -149,7 +149,7 @@ class Calls:
         finally:
             del last  # Its traceback refers to this frame, which would keep the request in a cycle.
 
-    async def _open_stream(
+    async def _open_stream[Response: Message](
         self,
         method: str,
         request: Message,
@@ -212,7 +212,7 @@ def messages_of(method: str) -> tuple[type[Message], type[Message]]:
     return GetMessageClass(known.input_type), GetMessageClass(known.output_type)
 
 
-def decoded(method: str, data: bytes, response: type[Response]) -> Response:
+def decoded[Response: Message](method: str, data: bytes, response: type[Response]) -> Response:
     """Parse the response message in `data`. Raises `RpcError` if the message is malformed."""
     try:
         return response.FromString(data)

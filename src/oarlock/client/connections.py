@@ -68,7 +68,7 @@ class Connections:
         with suppress(StopIteration, StopAsyncIteration):
             self._hook.asend(None).send(None)
 
-    async def _disconnect_at_shutdown(self) -> AsyncGenerator[None, None]:
+    async def _disconnect_at_shutdown(self) -> AsyncGenerator[None]:
         """Disconnect when `asyncio.run` closes the loop's generators, which is asyncio's only such hook.
 
         A task would be cancelled too early, while other tasks still have locks to release.

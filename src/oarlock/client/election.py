@@ -19,7 +19,6 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
 from oarlock.client import txn
 from oarlock.client.errors import Compacted, LeaseLost
@@ -29,8 +28,6 @@ from oarlock.client.results import KeyValue
 from oarlock.client.retry import RetryDecision, classify
 from oarlock.errors import OutcomeUnknown, RequestTimeout
 from oarlock.rpc.grpc import RpcError
-
-R = TypeVar("R")
 
 _log = logging.getLogger("oarlock.client")
 
@@ -118,7 +115,9 @@ class Election:
             lock = await self._client._wait_in_queue(self._name, value, lease)
             yield Leadership(self._client, lock, lease.id)
 
-    async def run(self, job: Callable[[Leadership], Awaitable[R]], *, value: Key = b"", ttl: int = 60) -> R:
+    async def run[R](
+        self, job: Callable[[Leadership], Awaitable[R]], *, value: Key = b"", ttl: int = 60
+    ) -> R:
         """Run a job only while this client is the elected leader, and return the job's result.
 
         Whenever this client is elected, it calls the job. When the leadership is lost or may have been lost,
@@ -183,7 +182,7 @@ class Election:
                         if change.type == "DELETE":
                             break
                         yield change.kv
-            except (RequestTimeout, Compacted):
+            except RequestTimeout, Compacted:
                 pass  # read the leader again
 
     async def _read_leader(self) -> tuple[KeyValue | None, int]:

@@ -141,7 +141,7 @@ class Lease:
                     raise
                 async with asyncio.timeout(1):  # the loop is ending
                     await self._calls.lease_revoke(lease)
-        except (OarlockError, TimeoutError):
+        except OarlockError, TimeoutError:
             self._calls._abandoned.append(lease)
 
     def _guard(self, coroutine: Coroutine[Any, Any, None]) -> None:

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from http.client import BadStatusLine, HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
 from ssl import SSLContext, SSLError, create_default_context
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -21,7 +21,6 @@ from oarlock.host.connecting import connect_to_first
 from oarlock.host.unix_sockets import server_name, socket_path
 from oarlock.tls import reason
 
-Page = TypeVar("Page")
 BYTES_MAX = 16 << 20
 _NOT_HTTP = (
     "this port does not speak HTTP, so it may be a peer port: use a server's client port, or the port that a "
@@ -108,7 +107,7 @@ def open_page(url: str, timeout: float, ssl: SSLContext | None) -> HTTPResponse:
     return response
 
 
-def fetch_page(url: str, kind: type[Page], timeout: float, ssl: SSLContext | None) -> Page | str:
+def fetch_page[Page](url: str, kind: type[Page], timeout: float, ssl: SSLContext | None) -> Page | str:
     """Fetch and decode a JSON page, or return an error message. Blocking.
 
     Args:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 from weakref import WeakKeyDictionary
 
 from flask import Flask, current_app, has_app_context, has_request_context
@@ -21,8 +21,6 @@ from oarlock.flask.listeners import FactoryListeners
 from oarlock.sqlalchemy.sessions import end_with_call
 from oarlock.sqlite.calls import Call, outside_calls, run_call, running_call
 from oarlock.sqlite.machine import Database, SqliteMachine
-
-T = TypeVar("T")
 
 _log = logging.getLogger("oarlock.library")
 
@@ -61,7 +59,7 @@ class Application:
             self.engine = connect_engines(cast("dict[str | None, Any]", self._db.engines), machine)
             check_tables(self._db)
 
-    def run(self, method: Callable[[], T]) -> T:
+    def run[T](self, method: Callable[[], T]) -> T:
         """Run a method in a new application context, or in its caller's if another method has called it."""
         if (call := running_call()) is None:  # This is a direct call of a query.
             return run_call(partial(self.run, method))
@@ -72,7 +70,7 @@ class Application:
         self._listeners.skip_copies(self.app)
         return _outside_request(partial(self._run_in_new_context, method))
 
-    def _run_in_new_context(self, method: Callable[[], T]) -> T:
+    def _run_in_new_context[T](self, method: Callable[[], T]) -> T:
         with ExitStack() as after_teardown, self.app.app_context():
             # With a `scopefunc` of the program's own, this scope can already have the caller's session.
             sessions, scope = _session_slot(self._db)
@@ -98,7 +96,7 @@ def _session_slot(db: SQLAlchemy) -> tuple[dict[Any, Any], Any]:
     return registry.registry, registry.scopefunc()
 
 
-def _outside_request(function: Callable[[], T]) -> T:
+def _outside_request[T](function: Callable[[], T]) -> T:
     """Call a function without the caller's request, which a member in another process would not see."""
     if not has_request_context():
         return function()

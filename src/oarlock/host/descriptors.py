@@ -9,10 +9,8 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 _log = logging.getLogger(__name__)
-Result = TypeVar("Result")
 
 EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE})
 """Errno values for descriptor exhaustion. A call that fails with such an errno has no effect."""
@@ -58,7 +56,7 @@ def open_files_max() -> int:
     return sys.maxsize if limit == resource.RLIM_INFINITY else limit
 
 
-def with_descriptor(call: Callable[[], Result]) -> Result:
+def with_descriptor[Result](call: Callable[[], Result]) -> Result:
     """Run a call that opens a descriptor, and retry while descriptors are exhausted.
 
     If the caller runs on an event loop, the `OSError` is raised without a retry, because waiting would keep

@@ -44,7 +44,7 @@ def find_servers(service: str, domain: str) -> list[tuple[str, int]]:
     name = f"_{service}._tcp.{domain}"
     try:
         answer = get_default_resolver().resolve(name, "SRV", lifetime=SECONDS, search=True)
-    except (NXDOMAIN, NoAnswer):
+    except NXDOMAIN, NoAnswer:
         return []
     except Timeout:
         raise NotAvailable(f"no name server has answered for {name} within {SECONDS:g} s") from None

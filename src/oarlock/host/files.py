@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from pathlib import Path
-from typing import BinaryIO, Literal, TypeVar
+from typing import BinaryIO, Literal
 
 from oarlock.host.unix import fcntl
 
@@ -30,7 +30,6 @@ else:
     positional = os
 """The module that has `pread`, `pwrite` and `ftruncate`."""
 
-T = TypeVar("T")
 
 HELD_SECONDS = 10.0
 """How long a call waits for a file. SQLite waits for 1.4 seconds, and PostgreSQL for up to 30."""
@@ -62,7 +61,9 @@ def without_waiting() -> Iterator[None]:
         _may_wait.reset(token)
 
 
-async def once_released(step: Callable[[], Awaitable[T]], may_repeat: Callable[[], bool] = lambda: True) -> T:
+async def once_released[T](
+    step: Callable[[], Awaitable[T]], may_repeat: Callable[[], bool] = lambda: True
+) -> T:
     """Run a step on the event loop, and repeat it for a while if it fails because a file is held."""
     for _ in range(int(HELD_SECONDS / _PAUSE_SECONDS_MAX)):
         try:
@@ -74,7 +75,7 @@ async def once_released(step: Callable[[], Awaitable[T]], may_repeat: Callable[[
     return await step()
 
 
-def patiently(call: Callable[[], T], path: Path, codes: Collection[int]) -> T:
+def patiently[T](call: Callable[[], T], path: Path, codes: Collection[int]) -> T:
     """Run a call, and repeat it while it fails with one of these error codes of Windows."""
     deadline, pause = time.monotonic() + HELD_SECONDS, _PAUSE_SECONDS_MIN
     while True:

@@ -21,7 +21,7 @@ def keep_freed_memory() -> None:
 
     try:
         set_option = ctypes.CDLL(None).mallopt
-    except (OSError, AttributeError, TypeError):
+    except OSError, AttributeError, TypeError:
         return  # another system or C library
     for number, value in _OPTIONS.items():
         set_option(number, value)
@@ -43,6 +43,6 @@ def return_freed_memory() -> None:
 
     try:
         trim = ctypes.CDLL(None).malloc_trim
-    except (OSError, AttributeError, TypeError):
+    except OSError, AttributeError, TypeError:
         return  # another system or C library
     trim(ctypes.c_size_t(0))

@@ -19,7 +19,7 @@ def own_address(ipv6: bool = False, tables: Path = _TABLES) -> str:
     """Return the address of the interface that the default route uses; "" if there is none."""
     try:
         return _address6(tables) if ipv6 else _address4(tables)
-    except (OSError, ValueError):  # there is no such route, or the system is not Linux
+    except OSError, ValueError:  # there is no such route, or the system is not Linux
         return ""
 
 

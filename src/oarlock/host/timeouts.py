@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-async def wait_for(awaitable: Awaitable[T], seconds: float | None) -> T:
+async def wait_for[T](awaitable: Awaitable[T], seconds: float | None) -> T:
     """Return the result of an awaitable, or cancel it after some seconds and raise `TimeoutError`.
 
     In Python 3.11, `asyncio.wait_for` ignores a cancellation that arrives together with the result. A

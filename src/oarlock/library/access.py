@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextvars import ContextVar
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from oarlock.runtime.runtime import Runtime
     from oarlock.runtime.status import Status
 
-R = TypeVar("R")
 
 NOT_STARTED = "the replica was not started: use `async with`"
 CLOSED = "the client or the replica was closed"
@@ -103,7 +102,7 @@ class Claim:
         self.result: bytes | None = None
         self.finishing: asyncio.Task[bytes] | None = None
 
-    async def during(self, submit: Awaitable[R]) -> R:
+    async def during[R](self, submit: Awaitable[R]) -> R:
         """Await a call of `submit`, which this claim accompanies."""
         # A signal can interrupt a `finally` block, and a claim that stayed would accompany other commands.
         try:

@@ -11,7 +11,7 @@ import tomllib
 from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -61,9 +61,6 @@ class MemberFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The member's certificate, the authority's certificate, and the member's key."""
 
 
-F = TypeVar("F", ClientFile, MemberFile)
-
-
 class Credentials(pem.Source):
     """The tokens and certificates in a member's or client's file, where the path of a plain file is expected.
 
@@ -87,12 +84,12 @@ class Credentials(pem.Source):
         return self.read().tls
 
 
-def read_file(path: str | os.PathLike[str], kind: type[F]) -> F:
+def read_file[F: (ClientFile, MemberFile)](path: str | os.PathLike[str], kind: type[F]) -> F:
     """Read and validate a file. Raises `UsageError`."""
     return parse_file(read_text(path), path, kind)
 
 
-def parse_file(text: str, path: str | os.PathLike[str], kind: type[F]) -> F:
+def parse_file[F: (ClientFile, MemberFile)](text: str, path: str | os.PathLike[str], kind: type[F]) -> F:
     """Validate the text of the file `path`. Raises `UsageError`."""
     try:
         content = _parse_toml(text)

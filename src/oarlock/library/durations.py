@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import TypeVar
 
 Duration = float | timedelta
-T = TypeVar("T", bound=float | None)
 
 
-def in_seconds(duration: T | timedelta) -> T | float:
+def in_seconds[T: float | None](duration: T | timedelta) -> T | float:
     """Convert a `timedelta`, and return anything else unchanged."""
     return duration.total_seconds() if isinstance(duration, timedelta) else duration

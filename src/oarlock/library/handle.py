@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -21,8 +20,6 @@ from oarlock.library.session import Session, check_session_numbers
 from oarlock.machine import Machine, StateMachine
 from oarlock.machine.built_in.sessions import encode_open
 from oarlock.raft.types import Change
-
-M = TypeVar("M", bound=StateMachine | Machine)
 
 _CHANGE_SECONDS = 300.0
 """The timeout of a membership change: long enough to start new members and let them catch up."""
@@ -43,7 +40,7 @@ def mark_used(machine: StateMachine | Machine) -> None:
     _in_use[id(machine)] = machine
 
 
-class ClusterHandle(Requests[M]):
+class ClusterHandle[M: StateMachine | Machine](Requests[M]):
     """The API for requests, sessions, change events and administration, served by one member at a time.
 
     A remote client needs an admin token for the administrative calls; otherwise, they raise `UsageError`.

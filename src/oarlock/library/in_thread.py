@@ -5,13 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextvars import Context
-from typing import TypeVar, TypeVarTuple
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 
-async def in_thread(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
+async def in_thread[*Ts, T](function: Callable[[*Ts], T], *arguments: *Ts) -> T:
     """Call a function in a worker thread, or inline if Python has shut down its executors.
 
     Python shuts down its executors when the main thread exits, although a replica may still run in another

@@ -14,7 +14,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, suppress
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -35,7 +35,6 @@ from oarlock.machine.snapshots.large_states import has_own_methods
 from oarlock.machine.snapshots.state_sums import Checkable, KnownSums, StateSums
 from oarlock.runtime.runtime import Runtime
 
-T = TypeVar("T")
 _log = logging.getLogger("oarlock.library")
 
 RETRY_SECONDS = 600.0
@@ -303,7 +302,7 @@ class LargeCaptures:
 
     # ---- The two ways
 
-    async def _in_steps(self, steps: Stepwise[T], cause: Cause) -> tuple[T, float]:
+    async def _in_steps[T](self, steps: Stepwise[T], cause: Cause) -> tuple[T, float]:
         """Return the result of steps, and their CPU time. The caller has paused the member.
 
         Raises:

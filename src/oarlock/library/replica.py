@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from os.path import abspath, normpath
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 import msgspec
 
@@ -62,17 +62,12 @@ from oarlock.transport import parse_peer_url
 
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
-    from typing_extensions import TypeVar as TypeVarWithDefault
-
-    M = TypeVarWithDefault("M", bound=StateMachine | Machine, default=StateMachine)
-else:  # `typing.TypeVar` has no default before Python 3.13
-    M = TypeVar("M", bound=StateMachine | Machine)
 
 _BUILD_CHARACTERS_MAX = 200
 """Enough for the name of an image with its digest."""
 
 
-class Replica(ClusterHandle[M]):
+class Replica[M: StateMachine | Machine = StateMachine](ClusterHandle[M]):
     """One member of a cluster that replicates a state machine.
 
     ::

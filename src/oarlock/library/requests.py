@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from sys import modules
 from types import FunctionType, MethodType
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, Concatenate, Protocol, cast, overload
 
 import msgspec
 
@@ -26,24 +26,18 @@ from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.parts import locate, name_of_part
 from oarlock.machine.values.calls import MethodSignature, encode_query, spec_of_command
 
-M = TypeVar("M", bound=StateMachine | Machine)
-Part = TypeVar("Part", bound=StateMachine)
-R = TypeVar("R")
-T = TypeVar("T")
-P = ParamSpec("P")
-
 _METHOD_TYPES = frozenset({FunctionType, MethodType})
 """What a command usually is. Anything else that a caller passes may not be hashable."""
 
 
-class HasQueue(Protocol[T]):
+class HasQueue[T](Protocol):
     """The type of `self` for `take`, which also matches subclasses of `Queue`."""
 
     @property
     def machine(self) -> Queue[T]: ...
 
 
-class Requests(Generic[M]):
+class Requests[M: StateMachine | Machine]:
     """Submits commands and queries to a replica, all with the same settings.
 
     `within` changes the timeout, `stale` allows stale reads, and `part` addresses a nested state machine.
@@ -106,7 +100,7 @@ class Requests(Generic[M]):
             self._access, self.machine, self._timeout, max_staleness, self._prefix, self._fail_fast
         )
 
-    def part(self, part: Part) -> Requests[Part]:
+    def part[Part: StateMachine](self, part: Part) -> Requests[Part]:
         """Address a nested state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``.
 
         Args:
@@ -120,11 +114,11 @@ class Requests(Generic[M]):
         return Requests(self._access, part, self._timeout, self._max_staleness, prefix, self._fail_fast)
 
     @overload
-    async def submit(
+    async def submit[**P, R](
         self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R: ...
     @overload
-    async def submit(self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    async def submit[**P, R](self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
     @overload
     async def submit(self: TakesBytes, command: bytes, /) -> Any: ...
@@ -187,14 +181,14 @@ class Requests(Generic[M]):
         return found
 
     @overload
-    async def query(
+    async def query[**P, R](
         self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R: ...
 
     @overload
-    async def query(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    async def query[**P, R](self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
-    async def query(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
+    async def query[R](self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Read the state linearizably: the result includes every command acknowledged before this call.
 
         A query costs one round of messages, which all waiting queries share, and no log entry (dissertation
@@ -218,12 +212,14 @@ class Requests(Generic[M]):
         return cast(R, await self._access.query(question, self._timeout, self._max_staleness))
 
     @overload
-    def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def peek[**P, R](
+        self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
 
     @overload
-    def peek(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def peek[**P, R](self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
-    def peek(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
+    def peek[R](self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Read this member's local state immediately. It may be stale.
 
         Later calls on the same member never return an older state, unless the member restarts. The state is
@@ -243,14 +239,14 @@ class Requests(Generic[M]):
     # ---- Recipes
 
     @overload
-    def watch(
+    def watch[**P, R](
         self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> QueryWatch[R]: ...
 
     @overload
-    def watch(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> QueryWatch[R]: ...
+    def watch[**P, R](self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> QueryWatch[R]: ...
 
-    def watch(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> QueryWatch[R]:
+    def watch[R](self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> QueryWatch[R]:
         """Iterate over the results of a query: first the current result, then each changed result.
 
         Waiting needs no polling and no log entries. A slow reader skips to the latest result.
@@ -293,7 +289,7 @@ class Requests(Generic[M]):
         """
         return ReplicaLock(self._built_in_locks(), name, permits, ttl, timeout, self._access.new_owner)
 
-    def take(
+    def take[T](
         self: HasQueue[T],
         *,
         ttl: Duration = 60.0,

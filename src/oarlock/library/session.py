@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Concatenate, Protocol, overload
 
 import msgspec
 
@@ -39,11 +39,6 @@ from oarlock.machine.built_in.sessions import OUTSTANDING_MAX, encode_close, enc
 from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.parts import locate, name_of_part
 from oarlock.machine.values.calls import decode_call, encode_decoded, spec_of_command
-
-M = TypeVar("M", bound=StateMachine | Machine)
-Part = TypeVar("Part", bound=StateMachine)
-R = TypeVar("R")
-P = ParamSpec("P")
 
 _RESUME = "resume the session with `resume_session` of a Replica that runs here"
 _RENEW, _RESERVED = f"{LOCKS}renew", 8
@@ -70,7 +65,7 @@ class TakesBytes(Protocol):
     def machine(self) -> Machine: ...
 
 
-class Session(Generic[M]):
+class Session[M: StateMachine | Machine]:
     """A client session: each command is executed exactly once, even if it has to be sent repeatedly.
 
     `Replica.session` opens one, and `Replica.resume_session` resumes it. Use the session with ``async with``,
@@ -142,11 +137,11 @@ class Session(Generic[M]):
         self._keeping_alive = self._loop.create_task(self._keep_alive(timeout / 3))
 
     @overload
-    async def submit(
+    async def submit[**P, R](
         self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R: ...
     @overload
-    async def submit(self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    async def submit[**P, R](self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
     @overload
     async def submit(self: TakesBytes, command: bytes, /) -> Any: ...
@@ -168,7 +163,7 @@ class Session(Generic[M]):
         """
         return await self._submit(self.machine, "", command, args, kwargs)
 
-    def part(self, part: Part) -> SessionPart[Part]:
+    def part[Part: StateMachine](self, part: Part) -> SessionPart[Part]:
         """Address a nested state machine: see `Replica.part`."""
         return SessionPart(self, part, f"{name_of_part(self.machine, part)}.")
 
@@ -306,11 +301,11 @@ class Session(Generic[M]):
                 self._ended = str(error)
             except Stopped:
                 return
-            except (RequestError, UsageError):
+            except RequestError, UsageError:
                 continue  # without a leader, the cluster clock stops, so the session does not expire
 
 
-class SessionPart(Generic[M]):
+class SessionPart[M: StateMachine | Machine]:
     """Submits a session's commands to one nested state machine. `Session.part` returns it."""
 
     def __init__(self, session: Session[Any], machine: M, prefix: str) -> None:
@@ -319,11 +314,11 @@ class SessionPart(Generic[M]):
         self._prefix = prefix
 
     @overload
-    async def submit(
+    async def submit[**P, R](
         self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R: ...
     @overload
-    async def submit(self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    async def submit[**P, R](self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
     @overload
     async def submit(self: TakesBytes, command: bytes, /) -> Any: ...

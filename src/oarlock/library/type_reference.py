@@ -125,7 +125,9 @@ class Program(msgspec.Struct, frozen=True):
         """Run the program's main module as an import, and let this process find it as `__main__`."""
         spec: Any
         if self.is_file:
-            spec = spec_from_loader(_MAIN_ELSEWHERE, SourceFileLoader(_MAIN_ELSEWHERE, self.main))
+            loader = SourceFileLoader(_MAIN_ELSEWHERE, self.main)
+            # The stubs ask for the method `load_module`, which loaders no longer have.
+            spec = spec_from_loader(_MAIN_ELSEWHERE, loader)  # type: ignore[arg-type]
         else:
             spec = find_spec(self.main)
         main = module_from_spec(spec)

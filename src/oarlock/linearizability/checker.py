@@ -292,6 +292,6 @@ def describe(operation: Operation) -> str:
 def _brief(value: Any) -> str:
     try:
         text = msgspec.json.encode(value).decode()
-    except (TypeError, msgspec.MsgspecError):
+    except TypeError, msgspec.MsgspecError:
         text = repr(value)
     return text if len(text) <= BRIEF else text[: BRIEF - 1] + "…"

@@ -26,13 +26,11 @@ from __future__ import annotations
 import enum
 from abc import ABC, abstractmethod
 from collections.abc import Hashable, Sequence
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 import msgspec
 
 from oarlock.linearizability.history import Operation
-
-State = TypeVar("State", bound=Hashable)
 
 
 class UnknownResult(enum.Enum):
@@ -70,7 +68,7 @@ class StateTransition(msgspec.Struct, frozen=True):
     """The state after the operation, or None if the operation never changes the state."""
 
 
-class Model(ABC, Generic[State]):
+class Model[State: Hashable](ABC):
     """The sequential specification of an object.
 
     Only `init` and `step` are required. The optional methods speed up the search in large histories.

@@ -204,7 +204,7 @@ def _plain(value: Any) -> str:
         return value
     try:
         return msgspec.json.encode(value).decode()
-    except (TypeError, msgspec.MsgspecError):
+    except TypeError, msgspec.MsgspecError:
         return repr(value)
 
 

@@ -28,7 +28,7 @@ def freeze(value: Any) -> str | int | bytes | None:
         return value
     try:
         return _encode(value)
-    except (TypeError, msgspec.MsgspecError, RecursionError):
+    except TypeError, msgspec.MsgspecError, RecursionError:
         raise ValueError(f"a value of type {type(value).__name__} cannot be encoded as JSON") from None
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -48,8 +48,6 @@ from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.values.calls import Call
 from oarlock.machine.values.usual_calls import UsualCalls
 from oarlock.machine.versions import BUILT_IN, SWITCH, ClusterVersion, NewerVersion, with_version
-
-T = TypeVar("T")
 
 
 class MachineAdapter:
@@ -176,7 +174,7 @@ class MachineAdapter:
         """Apply entries of any build. A library member has a `Dispatcher` and `Captures` with its guards."""
         return self._dispatcher.apply(commands, applied_index)
 
-    def ask(self, query: Callable[[], T]) -> T:
+    def ask[T](self, query: Callable[[], T]) -> T:
         """Run a query in its caller's context, where `machine_version` returns the cluster's version."""
         # compat-data: 0.3, in which commands have no fixed decimal context either
         if self.extensions.level < Since.FIXED_CONTEXT:
@@ -206,7 +204,7 @@ class MachineAdapter:
         """Return or raise what a logged retry of a command would; None if no outcome is cached for it."""
         return self._dispatcher.cached_result(call)
 
-    def read(self, query: Callable[[], T], clock: QueryClock) -> T:
+    def read[T](self, query: Callable[[], T], clock: QueryClock) -> T:
         """Run a query, treating all deadlines up to the time of `clock` as expired."""
         if self.cluster_version.number > self._declared.version:
             raise with_code(

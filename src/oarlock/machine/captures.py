@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.extensions import NotEnabled
@@ -16,8 +16,6 @@ from oarlock.machine.versions import with_version
 
 if TYPE_CHECKING:
     from oarlock.machine.adapter import MachineAdapter
-
-T = TypeVar("T")
 
 
 class Captures:
@@ -66,7 +64,7 @@ class Captures:
             problem = f"{adapter.commands.label} has no `restore` for its state. {NEEDS_UPGRADE}"
             raise CaptureFailed(problem) from NotEnabled(problem)
 
-    def _steps(self, steps: Stepwise[T]) -> Stepwise[T]:
+    def _steps[T](self, steps: Stepwise[T]) -> Stepwise[T]:
         with closing(steps):
             while True:
                 try:
@@ -75,7 +73,7 @@ class Captures:
                     return cast("T", done.value)
                 yield
 
-    def as_machine(self, method: Callable[[], T]) -> T:
+    def as_machine[T](self, method: Callable[[], T]) -> T:
         """Run the state machine's `snapshot` or `restore` method, with direct calls to commands allowed."""
         adapter = self._adapter
         inside, adapter.inside = adapter.inside, True
@@ -85,7 +83,7 @@ class Captures:
             adapter.inside = inside
 
 
-def _unless(objection: Callable[[], str], steps: Stepwise[T]) -> Stepwise[T]:
+def _unless[T](objection: Callable[[], str], steps: Stepwise[T]) -> Stepwise[T]:
     if problem := objection():
         raise CaptureFailed(problem) from ValueError(problem)
     return (yield from steps)

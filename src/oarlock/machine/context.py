@@ -10,10 +10,9 @@ import decimal
 import inspect
 from collections.abc import Callable
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
-T = TypeVar("T")
 DecimalSettings = tuple[int, str, int, int, int, int, list[str]]
 """The precision, rounding, exponent limits, `capitals`, `clamp` and traps of a decimal context."""
 
@@ -74,15 +73,15 @@ class FixedContext:
         self.of_commands = self._initial.copy()
         self.of_commands.run(decimal.setcontext, _decimal_context(stored) if stored else self._decimal.copy())
 
-    def run(self, function: Callable[..., T], *arguments: Any) -> T:
+    def run[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Store or load a snapshot, in any thread. What that changes in the context ends with the call."""
         return self._initial.copy().run(self._call, function, arguments)
 
-    def ask(self, query: Callable[..., T], *arguments: Any) -> T:
+    def ask[T](self, query: Callable[..., T], *arguments: Any) -> T:
         """Call a query with its caller's context variables, except for the decimal context."""
         return copy_context().run(self._call, query, arguments)
 
-    def _call(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
+    def _call[T](self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         decimal.setcontext(self._decimal.copy())
         return function(*arguments)
 
@@ -101,7 +100,7 @@ class FixedContext:
             return True
 
 
-def isolated(command: Callable[..., T], *arguments: Any) -> T:
+def isolated[T](command: Callable[..., T], *arguments: Any) -> T:
     """Run a command on one member only. What it changes in the current context ends with it."""
     context = copy_context()
     context.run(decimal.setcontext, decimal.getcontext().copy())

@@ -12,15 +12,13 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from types import FunctionType, MethodType
-from typing import Any, NamedTuple, TypeVar, overload
+from typing import Any, NamedTuple, overload
 
 from oarlock.errors import UsageError
 from oarlock.machine.annotations import signature_of
 from oarlock.machine.context import note_context
 from oarlock.machine.direct_calls import original_function, wrap_commands
 from oarlock.machine.versions import check_version, declare
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 _KIND = "__oarlock_kind__"
 _OPTIONS = "__oarlock_options__"
@@ -96,16 +94,16 @@ class StateMachine:
 
 
 @overload
-def command(function: Function) -> Function: ...
+def command[Function: Callable[..., Any]](function: Function) -> Function: ...
 @overload
-def command(
+def command[Function: Callable[..., Any]](
     *,
     at: Callable[..., float | datetime | None] | None = None,
     since: int | Mapping[str, int] = 1,
     was: str | Sequence[str] = (),
     unsafe_skip_determinism_check: bool = False,
 ) -> Callable[[Function], Function]: ...
-def command(
+def command[Function: Callable[..., Any]](
     function: Function | None = None,
     *,
     at: Callable[..., float | datetime | None] | None = None,
@@ -153,7 +151,7 @@ def command(
     return mark if function is None else mark(function)
 
 
-def upgrade(to: int) -> Callable[[Function], Function]:
+def upgrade[Function: Callable[..., Any]](to: int) -> Callable[[Function], Function]:
     """Mark a method that migrates the state when the cluster switches to the version `to`.
 
     The method takes no arguments and takes effect once, at the same log index on all members. Upgrades also
@@ -172,12 +170,12 @@ def upgrade(to: int) -> Callable[[Function], Function]:
     return mark
 
 
-def query(function: Function) -> Function:
+def query[Function: Callable[..., Any]](function: Function) -> Function:
     """Mark a method as a query, which reads the state of one member."""
     return _mark(function, "query")
 
 
-def after_restore(function: Function) -> Function:
+def after_restore[Function: Callable[..., Any]](function: Function) -> Function:
     """Mark a method that rebuilds the caches whenever a snapshot has replaced the state.
 
     The method takes no arguments, and must not change the state. It also runs on the copies with which
@@ -189,13 +187,13 @@ def after_restore(function: Function) -> Function:
     return function
 
 
-def extension(function: Function) -> Function:
+def extension[Function: Callable[..., Any]](function: Function) -> Function:
     """Mark a method that a battery has gained since 0.1, so that a subclass may already use its name."""
     setattr(function, _EXTENSION, True)
     return function
 
 
-def needs_level(level: int) -> Callable[[Function], Function]:
+def needs_level[Function: Callable[..., Any]](level: int) -> Callable[[Function], Function]:
     """Mark a command of Oarlock's own classes that members refuse until the cluster has a feature level."""
 
     def declare(function: Function) -> Function:
@@ -210,7 +208,7 @@ def level_of(function: object) -> int:
     return getattr(function, _LEVEL, 0)
 
 
-def _mark(function: Function, kind: str) -> Function:
+def _mark[Function: Callable[..., Any]](function: Function, kind: str) -> Function:
     if not inspect.isfunction(function):
         raise UsageError(
             f"{function!r}: a {kind} must be an ordinary method, with @oarlock.{kind} as its innermost "

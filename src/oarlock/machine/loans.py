@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from copy import deepcopy
 from functools import lru_cache, wraps
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from oarlock.machine.clock import running_extensions
 from oarlock.machine.encoding.atoms import ATOMS
@@ -21,8 +21,6 @@ from oarlock.machine.encoding.exactness import Exactness
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.type_tree import Kind, tree_of
 from oarlock.machine.levels import Since
-
-T = TypeVar("T")
 
 
 class Holder(Protocol):
@@ -48,7 +46,7 @@ class Loans:
         self.enabled = enabled
         self.direct = False
 
-    def lend(self, holder: Holder, place: Any, item: T, copy: T) -> T:
+    def lend[T](self, holder: Holder, place: Any, item: T, copy: T) -> T:
         """Return the object that a battery has to store, given an item and its decoded copy."""
         self.stored.append((holder, place, item, copy, _encoded(item)))
         return item if self.enabled() else copy
@@ -101,7 +99,7 @@ def _copy(item: Any, decoded: Any, encoded: bytes | None) -> Any:
         return with_details(decoded, _details(item, decoded), as_0_3=as_0_3)
     try:
         return deepcopy(item) if as_0_3 else deep_copy(item)
-    except (TypeError, ValueError):  # the next snapshot reports it
+    except TypeError, ValueError:  # the next snapshot reports it
         return item
 
 

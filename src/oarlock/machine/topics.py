@@ -12,7 +12,6 @@ from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.machine.annotations import signature_of
-from oarlock.machine.declare import Function
 from oarlock.machine.parts import parts_of
 
 TopicsOf = Callable[[Any, Sequence[Any]], Sequence[Hashable] | None]
@@ -22,7 +21,7 @@ _TOPICS, _SUPPLIES, _CLAIMS = "__oarlock_topics__", "__oarlock_supplies__", "__o
 _NOT_CALLED_BY_METHODS = ("__init__", "__getattribute__", "__repr__", "snapshot", "restore")
 
 
-def topic(parameter: str) -> Callable[[Function], Function]:
+def topic[Function: Callable[..., Any]](parameter: str) -> Callable[[Function], Function]:
     """Declare that a command changes, or a query reads, only the state that one parameter selects.
 
     A watched query with a topic is not re-evaluated after commands with other values: ``@topic("key")``.
@@ -39,7 +38,7 @@ def topic(parameter: str) -> Callable[[Function], Function]:
         def topics_of(machine: object, arguments: Sequence[Any]) -> Sequence[Hashable] | None:
             try:
                 return list({(arguments[place],): None})
-            except (IndexError, TypeError):  # the argument is omitted, or is not hashable
+            except IndexError, TypeError:  # the argument is omitted, or is not hashable
                 return None
 
         return topics(topics_of)(function)
@@ -49,17 +48,17 @@ def topic(parameter: str) -> Callable[[Function], Function]:
     return declare
 
 
-def topics(topics_of: TopicsOf) -> Callable[[Function], Function]:
+def topics[Function: Callable[..., Any]](topics_of: TopicsOf) -> Callable[[Function], Function]:
     """Like `topic`, with a function that computes the topics. For a command, it sees the state afterwards."""
     return lambda function: _marked(function, _TOPICS, topics_of)
 
 
-def supplies(function: Function) -> Function:
+def supplies[Function: Callable[..., Any]](function: Function) -> Function:
     """Declare that a command adds one item for workers, immediately unless it is given a `delay`."""
     return _marked(function, _SUPPLIES, list(signature_of(function).parameters).index("delay") - 1)
 
 
-def claims(function: Function) -> Function:
+def claims[Function: Callable[..., Any]](function: Function) -> Function:
     """Declare that a worker calls this command to get an item."""
     return _marked(function, _CLAIMS, True)
 
@@ -90,7 +89,7 @@ def _is_ours(kind: type) -> bool:
     return kind.__module__.startswith(("oarlock.batteries.", "oarlock.machine.built_in.lock_table"))
 
 
-def _marked(function: Function, mark: str, value: object) -> Function:
+def _marked[Function: Callable[..., Any]](function: Function, mark: str, value: object) -> Function:
     setattr(function, mark, value)
     return function
 

@@ -12,14 +12,11 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TypeVar
 from zlib import crc32
 
 import msgspec
 
 from oarlock.errors import IncompatibleCode, UsageError
-
-T = TypeVar("T")
 
 BUILT_IN = "oarlock/"
 """The prefix of the built-in commands. The prefix cannot collide with a method or attribute name."""
@@ -164,7 +161,7 @@ def at_version(number: int) -> Iterator[None]:
         current_version.reset(before)
 
 
-def with_version(version: ClusterVersion, function: Callable[[], T]) -> T:
+def with_version[T](version: ClusterVersion, function: Callable[[], T]) -> T:
     """Call a function, in which `machine_version` returns a cluster's version."""
     before = current_version.set(version)
     try:

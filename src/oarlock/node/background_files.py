@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -16,10 +15,9 @@ from oarlock.storage.datadir import write_file
 from oarlock.storage.files import Files
 
 _log = logging.getLogger("oarlock.node")
-T = TypeVar("T")
 
 
-async def to_completion(work: Awaitable[T]) -> T:
+async def to_completion[T](work: Awaitable[T]) -> T:
     """Wait for a worker thread even if cancelled, so that the data directory stays locked while in use."""
     running = asyncio.ensure_future(work)
     try:

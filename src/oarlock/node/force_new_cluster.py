@@ -310,7 +310,7 @@ def read_position(files: Files, path: Path) -> LogPosition | None:
     """Return the term, vote and log position stored in a directory; None if unreadable. Read-only."""
     try:
         stored = _read(path, files, repair=False)
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return None
     state = stored.log.state.hard_state
     term = max(state.term, stored.last.term)
@@ -398,6 +398,6 @@ def _is_reachable(peer_url: str) -> bool:
     try:
         parts = urlsplit(peer_url)
         socket.create_connection((parts.hostname, parts.port), _CONNECT_SECONDS).close()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True

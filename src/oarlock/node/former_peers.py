@@ -52,7 +52,7 @@ def read_former_peers(files: Files, directory: Path, cluster_id: int) -> tuple[t
         found = read_file(files, directory / FORMER, _Content)
     except FileHeld:
         raise
-    except (DataLost, OSError):
+    except DataLost, OSError:
         return ()
     return found.peers if found is not None and found.cluster_id == cluster_id else ()
 

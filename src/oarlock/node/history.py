@@ -23,7 +23,6 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -45,7 +44,6 @@ from oarlock.storage.files import Files
 from oarlock.wire.handshake import History, Landmark, Origin
 
 _log = logging.getLogger("oarlock.node")
-T = TypeVar("T")
 
 HISTORY, LANDMARKS = "HISTORY", "LANDMARKS"
 _RETRY_SECONDS = 0.1
@@ -363,7 +361,7 @@ def _is_blank(history: History) -> bool:
     return history.origin == Origin.BOOTSTRAP and not (history.id or history.landmarks)
 
 
-def _remember(known: dict[NodeId, T], peer: NodeId, value: T) -> None:
+def _remember[T](known: dict[NodeId, T], peer: NodeId, value: T) -> None:
     """Add a peer to a size-limited dictionary, evicting the oldest entry if the dictionary is full."""
     if peer not in known and len(known) >= MEMBERS_MAX:
         del known[next(iter(known))]

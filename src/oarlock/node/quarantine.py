@@ -209,7 +209,7 @@ def _new_name(files: Files, directory: Path, now: int) -> str:
 def _names(files: Files, directory: Path) -> list[str]:
     try:
         return files.list_dir(directory)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
 
 

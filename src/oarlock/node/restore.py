@@ -15,7 +15,6 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from random import SystemRandom
-from typing import TypeVar
 
 from oarlock.errors import DataDirError, UsageError
 from oarlock.host.files import list_directory, remove, remove_tree
@@ -28,8 +27,6 @@ from oarlock.storage.recovery import Log
 from oarlock.storage.space import SEGMENT_BYTES_MIN
 from oarlock.storage.writer import LogWriter
 
-T = TypeVar("T")
-
 UNFINISHED = ".oarlock-restoring"
 """The staging directory. If it exists but the file IDENTITY is missing, a restore was interrupted."""
 PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, SOURCE, "IDENTITY")
@@ -38,7 +35,9 @@ TERM = 1
 """Term of the restored state. A new cluster starts in the same term: see `oarlock.raft.bootstrap`."""
 
 
-def create_directory(target: Path, build: Callable[[Path], T], label: str, beside: Collection[str] = ()) -> T:
+def create_directory[T](
+    target: Path, build: Callable[[Path], T], label: str, beside: Collection[str] = ()
+) -> T:
     """Build a data directory with `build`, and move it into `target`, which must be new or empty. Blocks.
 
     Args:

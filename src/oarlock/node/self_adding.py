@@ -107,7 +107,7 @@ def was_voter(files: Files, directory: Path, member_id: NodeId) -> bool:
     """Return whether the file VOTER names this member. In doubt, it does, so that it stays a learner."""
     try:
         return read_file(files, directory / VOTER, VoterFile) == VoterFile(member_id)
-    except (DataLost, OSError):
+    except DataLost, OSError:
         return True
 
 

@@ -114,7 +114,7 @@ def stored_peers(directory: Path, files: Files) -> PeersFileContent | None:
         return read_file(files, directory / PEERS, PeersFileContent)
     except FileHeld as error:
         raise unusable(directory, error) from None
-    except (DataLost, OSError):
+    except DataLost, OSError:
         return None
 
 

@@ -8,11 +8,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 from oarlock.raft.types import Configuration, NodeId
-
-Value = TypeVar("Value", int, float)
 
 
 class VoteResult(enum.Enum):
@@ -28,7 +25,9 @@ def majority(size: int) -> int:
     return size // 2 + 1
 
 
-def agreed(configuration: Configuration, values: Mapping[NodeId, Value], default: Value) -> Value:
+def agreed[Value: (int, float)](
+    configuration: Configuration, values: Mapping[NodeId, Value], default: Value
+) -> Value:
     """Return the highest value that a quorum has reached. A voter without a value counts as `default`.
 
     Given match indexes, the result is the index that can be committed. Given heartbeat round numbers, the
@@ -41,7 +40,9 @@ def agreed(configuration: Configuration, values: Mapping[NodeId, Value], default
     return value
 
 
-def _agreed_half(voters: Sequence[NodeId], values: Mapping[NodeId, Value], default: Value) -> Value:
+def _agreed_half[Value: (int, float)](
+    voters: Sequence[NodeId], values: Mapping[NodeId, Value], default: Value
+) -> Value:
     ordered = sorted([values.get(voter, default) for voter in voters], reverse=True)
     return ordered[majority(len(ordered)) - 1] if ordered else default
 

@@ -13,18 +13,16 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from oarlock.host.concurrency.threads import application_stack_of, start_thread, unpatched
 from oarlock.host.contention import ThreadUsage, has_waited_for_gil
-
-T = TypeVar("T")
 
 _IDLE_SECONDS = 2.0
 """How often an idle thread checks if its event loop has ended without `close`, as in a simulated crash."""
 
 
-class CommandThread(Generic[T]):
+class CommandThread[T]:
     """Runs one function at a time. An event loop calls `start`, `wait` and `result`, in this order."""
 
     def __init__(self) -> None:

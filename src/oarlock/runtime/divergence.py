@@ -12,12 +12,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Hashable, Mapping
-from typing import TypeVar
 
 from oarlock.raft.quorum import VoteResult, vote_result
 from oarlock.raft.types import Configuration, NodeId
-
-Value = TypeVar("Value", bound=Hashable)
 
 
 class Verdict(enum.Enum):
@@ -36,7 +33,9 @@ class Verdict(enum.Enum):
     """All values reported so far are equal, but fewer than a quorum of the voters have reported."""
 
 
-def judge(configuration: Configuration, member: NodeId, values: Mapping[NodeId, Value]) -> Verdict:
+def judge[Value: Hashable](
+    configuration: Configuration, member: NodeId, values: Mapping[NodeId, Value]
+) -> Verdict:
     """Return whether a member's data is correct, given the values of some members, including its own."""
     right = agreed_value(configuration, values)
     if right is not None:
@@ -44,7 +43,9 @@ def judge(configuration: Configuration, member: NodeId, values: Mapping[NodeId, 
     return Verdict.DISPUTED if len(set(values.values())) > 1 else Verdict.UNCONFIRMED
 
 
-def agreed_value(configuration: Configuration, values: Mapping[NodeId, Value]) -> Value | None:
+def agreed_value[Value: Hashable](
+    configuration: Configuration, values: Mapping[NodeId, Value]
+) -> Value | None:
     """Return the value that a quorum has reported, or None."""
     for value in dict.fromkeys(values.values()):
         votes = {member: stated == value for member, stated in values.items()}

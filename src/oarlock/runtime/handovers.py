@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from oarlock.errors import Stopped
 from oarlock.raft import Configuration, NodeId, Raft, Role
@@ -20,8 +19,6 @@ from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.leader_jobs import LeaderJobs
 from oarlock.runtime.ports import Transport
 from oarlock.runtime.settings import Host
-
-R = TypeVar("R")
 
 _HANDOVER_TIMEOUTS = 2
 """The election timeouts that a handover needs once the leader's job has stopped."""
@@ -81,7 +78,7 @@ class Handovers:
     def _needed_seconds(self) -> float:
         return _HANDOVER_TIMEOUTS * self.raft.config.election_timeout
 
-    async def _after_jobs(
+    async def _after_jobs[R](
         self, check: Callable[[], Awaitable[None]], hand_over: Callable[[float], Awaitable[R]], seconds: float
     ) -> R:
         """Stop the leader's jobs, and then call `hand_over` with the seconds that are left.

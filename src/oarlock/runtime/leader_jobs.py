@@ -11,7 +11,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
 from contextvars import ContextVar, copy_context
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.errors import ChangeRefused, NotLeader, RequestError
 from oarlock.host.concurrency.cleanups import shielded
@@ -19,8 +19,6 @@ from oarlock.host.concurrency.threads import is_blocking
 from oarlock.raft import NodeId, Raft
 from oarlock.raft.transfer import preferred_leader
 from oarlock.runtime.conditions import ConditionWaiters
-
-R = TypeVar("R")
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -77,7 +75,7 @@ class LeaderJobs:
         """Return whether a handover is in progress, so that a job has to stop, or must not begin."""
         return any(requester is not job for requester in self._handovers)
 
-    async def run_detached(self, handover: Coroutine[Any, Any, R]) -> R:
+    async def run_detached[R](self, handover: Coroutine[Any, Any, R]) -> R:
         """Run a handover so that it can cancel the job that has requested it, and wait for the job's end.
 
         A caller that blocks a thread, or is already being cancelled, stays in the call until the handover is

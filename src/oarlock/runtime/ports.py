@@ -273,9 +273,7 @@ class Transport(Protocol):
     def serve_snapshots(self, group: int, open_snapshot: Callable[[Index], SnapshotReader | None]) -> None:
         """Serve other members' `fetch_snapshot`. `open_snapshot` is called on the event loop's thread."""
 
-    def fetch_snapshot(
-        self, group: int, source: NodeId, index: Index, offset: int
-    ) -> AsyncGenerator[bytes, None]:
+    def fetch_snapshot(self, group: int, source: NodeId, index: Index, offset: int) -> AsyncGenerator[bytes]:
         """Yield the bytes of another member's snapshot from `offset` on, in chunks with checksums.
 
         The transfer has its own connection, so that heartbeats never wait for it, and is subject to the

@@ -92,7 +92,7 @@ class Reads:
         self._context += 1
         try:
             raft.read(self._context, now)
-        except (NotLeader, Busy):
+        except NotLeader, Busy:
             return
         self._requested[self._context] = (now, self.queued)
         self.queued = []

@@ -238,7 +238,7 @@ class SnapshotFetcher:
             )
             self._prepared = offer.snapshot, prepared
             return "", 0.0
-        except (InvariantViolated, IncompatibleCode):
+        except InvariantViolated, IncompatibleCode:
             raise
         except DiskFull as error:
             self.local_problem = str(error)

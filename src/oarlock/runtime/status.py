@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from math import isfinite
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -25,8 +25,6 @@ from oarlock.runtime.ports import PeerStatus
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
-
-T = TypeVar("T", bound=msgspec.Struct)
 
 HANG_SECONDS = 3.0
 """A disk that finishes no write for this long hangs. A disk that is merely slow must not fail a probe."""
@@ -613,7 +611,7 @@ def _version() -> str:
         return ""
 
 
-def _copied(kind: type[T], source: object, **fields: object) -> T:
+def _copied[T: msgspec.Struct](kind: type[T], source: object, **fields: object) -> T:
     """Return a struct with the given `fields`, and all other fields copied from `source`."""
     names = [name for name in kind.__struct_fields__ if name not in fields]
     return kind(**{name: getattr(source, name) for name in names}, **fields)

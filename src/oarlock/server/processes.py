@@ -241,7 +241,7 @@ async def http_get(
                     answer += chunk
             finally:
                 writer.transport.abort()  # nothing more is needed from the connection
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return 0, b""
     head, _, body = answer.partition(b"\r\n\r\n")
     words = head.split(b" ", 2)

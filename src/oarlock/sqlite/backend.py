@@ -14,7 +14,7 @@ from functools import partial
 from itertools import chain
 from pathlib import Path
 from time import monotonic  # `storm` replaces the attribute of the module.
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -46,8 +46,6 @@ from oarlock.sqlite.statement_log import SqliteLog
 from oarlock.sqlite.store import Store
 from oarlock.sqlite.upgrade_checksums import record_of, review
 from oarlock.sqlite.working_copy import WorkingCopy
-
-T = TypeVar("T")
 
 _log = logging.getLogger("oarlock.library")
 
@@ -118,12 +116,12 @@ class SqliteBackend(Backend):
     def close(self) -> None:
         self.store.close()
 
-    def read(self, query: Callable[[], T]) -> T:
+    def read[T](self, query: Callable[[], T]) -> T:
         if self.store.is_provisional:
             raise Busy("the cluster has not logged its initial rows yet: retry later")
         return run_call(query if self.store.pinned_here() else partial(self.store.copy.read, query))
 
-    def interruptibly(self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
+    def interruptibly[T](self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
         return self.store.copy.interruptibly(query, is_late)
 
     def pin(self) -> Pin:
@@ -207,7 +205,7 @@ class SqliteBackend(Backend):
         yield TakesLong(lambda in_thread: in_thread(self.store.copy.checkpoint))
         return results
 
-    def transact(self, method: Callable[..., T], *arguments: Any) -> T:
+    def transact[T](self, method: Callable[..., T], *arguments: Any) -> T:
         self.store.copy.writer.allow_volatile(False)
         return run_call(partial(self.store.copy.transact, method, arguments))
 

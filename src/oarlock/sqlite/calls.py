@@ -9,11 +9,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from oarlock.sqlite.commands import this_thread
-
-T = TypeVar("T")
 
 
 class Memory(Protocol):
@@ -69,7 +67,7 @@ def running_call() -> Call | None:
     return _thread.call
 
 
-def run_call(method: Callable[[], T]) -> T:
+def run_call[T](method: Callable[[], T]) -> T:
     """Run a method, and then end what it has left in memory."""
     thread = _thread
     if thread.unfinished:  # An asynchronous exception has interrupted the end of an earlier call.
@@ -87,7 +85,7 @@ def run_call(method: Callable[[], T]) -> T:
             _finish(thread)
 
 
-def run_nested(command: Callable[[], T]) -> T:
+def run_nested[T](command: Callable[[], T]) -> T:
     """Run a command for the running one. If it fails, its changes in memory are undone like its rows."""
     if (call := _thread.call) is None:
         return command()

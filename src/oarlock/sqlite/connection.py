@@ -14,7 +14,7 @@ from contextlib import closing
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, NoReturn, Self, TypeVar
+from typing import Any, NoReturn, Self
 from weakref import ref
 
 from oarlock.errors import DiskFailure, UsageError
@@ -24,7 +24,6 @@ from oarlock.sqlite.rules import Rules
 from oarlock.sqlite.statements import Statement, dropped_by, examine, plain_parameters
 from oarlock.sqlite.written_tables import CACHED_STATEMENTS, WrittenTables
 
-T = TypeVar("T")
 _Source = tuple[str, Any]
 """The text and the parameters of a statement."""
 
@@ -187,7 +186,7 @@ class Connection:
         self.run("begin")
         self.run("pragma schema_version")  # A transaction only begins with its first read.
 
-    def interruptibly(self, query: Callable[[], T], should_stop: Callable[[], bool], steps: int) -> T:
+    def interruptibly[T](self, query: Callable[[], T], should_stop: Callable[[], bool], steps: int) -> T:
         """Run a query. If it is interrupted, raise `QueryInterrupted`, whatever it catches or returns.
 
         Args:
@@ -282,7 +281,7 @@ class Connection:
         if self.abort_reason:
             raise UsageError(self.abort_reason)
 
-    def _fetch(self, fetch: Callable[[], T], source: _Source) -> T:
+    def _fetch[T](self, fetch: Callable[[], T], source: _Source) -> T:
         self.check()
         self._rules.error = None
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Self, TypeVar
+from typing import Self
 
 from oarlock.machine.backends.entries import Effects, NotPortable
 from oarlock.sqlite.calls import run_call
@@ -11,8 +11,6 @@ from oarlock.sqlite.interrupter import Interrupter
 from oarlock.sqlite.portability import DEFINITIONS, portability_of
 from oarlock.sqlite.recording import Recording
 from oarlock.sqlite.working_copy import WorkingCopy
-
-T = TypeVar("T")
 
 _STEPS = 1_000_000
 """After how many of SQLite's instructions a statement asks whether it is still wanted."""
@@ -57,7 +55,7 @@ class Draft:
             raise
         return self
 
-    def prepare(self, function: Callable[[], T]) -> T:
+    def prepare[T](self, function: Callable[[], T]) -> T:
         """Call code of the application that runs no statement, such as the validators of arguments."""
         return self._interrupter.run(function, self._should_stop)
 

@@ -16,13 +16,11 @@ import time
 import traceback
 from collections.abc import Callable
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.host.concurrency.threads import raise_in_thread, unpatched
 from oarlock.machine.instructions import repeats_loop
 from oarlock.sqlite.connection import Connection
-
-T = TypeVar("T")
 
 _LOCKING_PACKAGES = ("logging", "threading", "queue")
 """These take locks that the whole process shares, and an exception at the wrong place leaves one held."""
@@ -68,7 +66,7 @@ class Interrupter:
         self._spared_until: float | None = None
         """Until when the running function may clean up; None before the first attempt to raise."""
 
-    def run(
+    def run[T](
         self, function: Callable[[], T], should_stop: Callable[[], bool], connection: Connection | None = None
     ) -> T:
         """Call a function. `Interrupted` can be raised by this call, but never after it.

@@ -6,13 +6,10 @@ import sqlite3
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from typing import TypeVar
 
 from oarlock.host.concurrency.threads import unpatched
 from oarlock.sqlite.connection import Connection, disk_failure
 from oarlock.sqlite.store import Store
-
-T = TypeVar("T")
 
 _STEPS = 5_000_000
 """SQLite forgets an interrupt that precedes its statement, so the query also asks whether to stop. It asks
@@ -39,7 +36,7 @@ class DatabasePin:
             held.callback(source.slow_queries.discard, self)
             self._held = held.pop_all()
 
-    def read(self, query: Callable[[], T]) -> T:
+    def read[T](self, query: Callable[[], T]) -> T:
         self._store.pinned[threading.get_ident()] = self._reader
         try:
             return self._reader.interruptibly(query, lambda: self._is_stopped, _STEPS)

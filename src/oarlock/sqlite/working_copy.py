@@ -21,7 +21,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.errors import DiskFailure, UsageError
 from oarlock.host.files import discard_tree, replace
@@ -40,8 +40,6 @@ from oarlock.sqlite.space import WAL_BYTES, Space
 from oarlock.sqlite.statements import examine
 from oarlock.sqlite.write_back import WriteBack
 from oarlock.sqlite.writer import Writer
-
-T = TypeVar("T")
 
 PREFIX = "oarlock-sqlite-"
 """How the name of each directory with a disposable database begins."""
@@ -237,7 +235,7 @@ class WorkingCopy:
             return self.writer.executemany(sql, rows)
         return self.read(lambda: self._reader.executemany(sql, rows))
 
-    def read(self, query: Callable[[], T]) -> T:
+    def read[T](self, query: Callable[[], T]) -> T:
         """Run a query. Raises `DiskFailure`, even if the query has caught it."""
         if self._reading_thread == (thread := threading.get_ident()):
             return query()
@@ -249,7 +247,7 @@ class WorkingCopy:
                 self._reading_thread = None
                 self.end_query(self._reader)
 
-    def interruptibly(self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
+    def interruptibly[T](self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
         return self._reader.interruptibly(query, is_late, _QUERY_STEPS)
 
     def make_room_for_slow_query(self) -> bool:
@@ -291,7 +289,7 @@ class WorkingCopy:
         if self.failure is not None:  # Another thread has found it, and the batch may lack its commit.
             raise self.failure
 
-    def transact(self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
+    def transact[T](self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
         """Call a command. An exception undoes it, and no other command."""
         if self.is_writing:
             return self._in_savepoint("nested", lambda: self.writer.call(method, arguments), ())
@@ -304,7 +302,7 @@ class WorkingCopy:
                 writer.run("begin")
             return self._in_shared_transaction(method, arguments)
 
-    def replay(self, statements: Callable[[], T], *, migrates: bool) -> T:
+    def replay[T](self, statements: Callable[[], T], *, migrates: bool) -> T:
         """Run the logged statements of one transaction. After an exception, the state is undefined."""
         writer = self.writer
         with self.writing:
@@ -355,7 +353,7 @@ class WorkingCopy:
             writer.full_text.shadows = writer.full_text.present_shadows()
             writer.may_have_new_schema = False
 
-    def _in_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
+    def _in_transaction[T](self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self.writer
         writer.run("begin")
         try:
@@ -366,7 +364,7 @@ class WorkingCopy:
             if writer.raw.in_transaction:
                 writer.run("rollback")
 
-    def _in_shared_transaction(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
+    def _in_shared_transaction[T](self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self.writer
         writer.abort_reason = ""
         try:
@@ -376,7 +374,7 @@ class WorkingCopy:
                 writer.failure = writer.failure or disk_failure(self.path, error)
             raise
 
-    def run_command(self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
+    def run_command[T](self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self.writer
         if not self._is_reset:
             writer.run(RESET)
@@ -405,7 +403,7 @@ class WorkingCopy:
         self._is_reset = True
         return result
 
-    def _in_savepoint(self, name: str, method: Callable[..., T], arguments: Sequence[Any]) -> T:
+    def _in_savepoint[T](self, name: str, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self.writer
         writer.check()
         writer.run_logged(f"savepoint {name}")

@@ -10,7 +10,7 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from oarlock.errors import UsageError
 from oarlock.sqlite.clock_guards import remove_guards, renew_guards
@@ -29,8 +29,6 @@ from oarlock.sqlite.rules import PRIVATE
 from oarlock.sqlite.savepoints import Savepoints
 from oarlock.sqlite.schema import quoted, tables_of
 from oarlock.sqlite.statements import Statement, examine, plain_parameters
-
-T = TypeVar("T")
 
 _UNRECORDED = "the command cannot continue after this error in a statement"
 _NO_OUTCOME = (0, 0, 0)
@@ -80,7 +78,7 @@ class Writer(Connection):
             self.volatile.is_allowed = is_allowed
             self.raw.set_authorizer(self._rules.authorize)  # Cached statements have to ask again.
 
-    def call(self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
+    def call[T](self, method: Callable[..., T], arguments: Sequence[Any] = ()) -> T:
         """Call a command or an upgrade, with savepoints of its own. After an exception, undo it."""
         outer = self.savepoints
         self.savepoints = own = Savepoints(self._run_checked)

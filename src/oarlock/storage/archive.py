@@ -78,7 +78,7 @@ def archived_files(files: Files, data_dir: Path) -> list[ArchivedFile]:
     """Return the files in the archive of a data directory, oldest first. Raises OSError."""
     try:
         names = files.list_dir(data_dir / ARCHIVE)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     return sorted(
         ArchivedFile(int(match[1], 16), match[5], int(match[2]), int(match[3]), int(match[4], 16))

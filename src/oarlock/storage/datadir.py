@@ -35,7 +35,7 @@ import sys
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -65,7 +65,6 @@ A directory never reverts from this version.
 PROBE_FILE = "PROBE"
 """A file beside the log whose name is removed at once. A crash in between may leave it behind."""
 
-T = TypeVar("T")
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _FILE_BYTES_MAX = 64 << 10
@@ -436,7 +435,7 @@ class DataDir:
         except OSError as error:
             raise unusable(self.path, error) from None
 
-    def read(self, name: str, kind: type[T]) -> T | None:
+    def read[T](self, name: str, kind: type[T]) -> T | None:
         """Return the content of a metadata file; None if it does not exist. Raises `DataDirError`."""
         try:
             if _first_start_interrupted(self.path, self._files, name):
@@ -500,7 +499,7 @@ def _damaged(path: Path, reason: object) -> DataLost:
     )
 
 
-def read_file(files: Files, path: Path, kind: type[T]) -> T | None:
+def read_file[T](files: Files, path: Path, kind: type[T]) -> T | None:
     """Return the content of a metadata file; None if it does not exist. Raises DataLost or OSError."""
     content = _read(files, path)
     try:

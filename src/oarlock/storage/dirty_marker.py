@@ -247,7 +247,7 @@ def _mounted(directory: Path) -> str:
     found = ctypes.create_string_buffer(256)
     try:
         failed = ctypes.CDLL(None).statx(-100, os.fsencode(directory), 0, _STATX_MNT_ID_UNIQUE, found)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return ""  # the system is not Linux, or its C library is old
     if failed or not struct.unpack_from("=I", found)[0] & _STATX_MNT_ID_UNIQUE:
         return ""

@@ -66,7 +66,7 @@ class StoredLog:
         for number in sorted(each for each in numbers if each is not None):
             try:
                 self._starts[number] = self._start_of(number)
-            except (FileNotFoundError, CorruptLog):
+            except FileNotFoundError, CorruptLog:
                 if number + 1 not in numbers and segment_name(number) not in self._archived:
                     raise  # The last segment may have replaced the entries before it.
 

@@ -8,7 +8,7 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Protocol
 
 from oarlock.errors import RequestTimeout, UsageError
 from oarlock.host.concurrency.background import background_loop, post
@@ -18,18 +18,12 @@ from oarlock.host.concurrency.threads import CrossThreadCall
 if TYPE_CHECKING:
     from oarlock.library.access import Access
 
-A = TypeVar("A")
-B = TypeVar("B")
-C = TypeVar("C")
-A_co = TypeVar("A_co", covariant=True)
-P = ParamSpec("P")
-R = TypeVar("R")
 
 GRACE_SECONDS = 1.0
 """How long a caller waits beyond its timeout for an unresponsive background thread."""
 
 
-def prepare(ask: Callable[[], Awaitable[R]], instead: str) -> CrossThreadCall[R]:
+def prepare[R](ask: Callable[[], Awaitable[R]], instead: str) -> CrossThreadCall[R]:
     """Create a background call that the current thread may block on. The arguments are those of `wait`."""
     check_may_block(instead)
     return CrossThreadCall(background_loop(), ask)
@@ -72,7 +66,7 @@ def finish(call: CrossThreadCall[Any], timeout: float | None) -> bool:
             return False
 
 
-def wait(ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = None) -> R:
+def wait[R](ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = None) -> R:
     """Run an asynchronous function in the background thread, and block until its result is available.
 
     Args:
@@ -94,7 +88,9 @@ def wait(ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = 
     return call.result()
 
 
-def drive(access: Access, ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = None) -> R:
+def drive[R](
+    access: Access, ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = None
+) -> R:
     """Like `wait`, but run the function in the calling thread if its member is in another process.
 
     The function may only await `relay`, and the requests of `access`. Those usually do their I/O in this
@@ -105,7 +101,7 @@ def drive(access: Access, ask: Callable[[], Awaitable[R]], instead: str, timeout
     return run_inline(ask, lambda function: wait(function, instead, timeout))
 
 
-class Synchronous(Protocol[A_co]):
+class Synchronous[A](Protocol):
     """An object whose methods call those of an asynchronous object, and wait for their results."""
 
     _timeout: float
@@ -115,11 +111,11 @@ class Synchronous(Protocol[A_co]):
     def _async_advice(self) -> str:
         """The asynchronous class that an error recommends if a call would block an event loop."""
 
-    def _asynchronous(self) -> A_co:
+    def _asynchronous(self) -> A:
         """The asynchronous object. Called in the background thread."""
 
 
-def waits(
+def waits[A, **P, R](
     method: Callable[Concatenate[A, P], Awaitable[R]],
 ) -> Callable[Concatenate[Synchronous[A], P], R]:
     """Create a blocking wrapper for a coroutine method, with the same arguments and result."""
@@ -136,7 +132,7 @@ def waits(
     return call
 
 
-def makes(
+def makes[B, C, A, **P](
     make: Callable[[B], C], method: Callable[Concatenate[A, P], B]
 ) -> Callable[Concatenate[Synchronous[A], P], C]:
     """Create a wrapper for a non-async method, which converts the method's result with `make`."""

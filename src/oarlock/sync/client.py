@@ -8,7 +8,6 @@ from __future__ import annotations
 import ssl as tls
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from typing import TypeVar
 
 from oarlock.client import Client as AsyncClient
 from oarlock.client import KeyValue
@@ -19,8 +18,6 @@ from oarlock.sync.background import makes, wait, waits
 from oarlock.sync.held import OnLost
 from oarlock.sync.lease import INSTEAD, Leadership, Lease, Lock
 from oarlock.sync.watch import Watch
-
-R = TypeVar("R")
 
 
 class Client:
@@ -185,7 +182,7 @@ class Election:
             self._client._asynchronous, ttl, self._name, value, timeout=timeout, on_lost=on_lost
         )
 
-    def run(
+    def run[R](
         self,
         job: Callable[[Leadership], R],
         *,

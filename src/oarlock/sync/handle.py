@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, cast, overload
 
 from oarlock.batteries.queue import Queue
 from oarlock.library.changes import StateChanges as AsyncStateChanges
@@ -20,14 +20,8 @@ from oarlock.sync.changes import StateChanges
 from oarlock.sync.held import OnLost
 from oarlock.sync.recipes import INSTEAD, Job, QueryWatch, ReplicaLock
 
-M = TypeVar("M", bound=StateMachine | Machine)
-Part = TypeVar("Part", bound=StateMachine)
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
 
-
-class Requests(Generic[M]):
+class Requests[M: StateMachine | Machine]:
     """Submits commands and queries to a replicated state machine, and waits for their results."""
 
     def __init__(self, requests: AsyncRequests[M]) -> None:
@@ -57,14 +51,16 @@ class Requests(Generic[M]):
         """Allow reads with bounded staleness: ``replica.stale(0.5).query(Counter.read)``."""
         return Requests(self._requests.stale(max_staleness))
 
-    def part(self, part: Part) -> Requests[Part]:
+    def part[Part: StateMachine](self, part: Part) -> Requests[Part]:
         """Address a nested state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``."""
         return Requests(self._requests.part(part))
 
     @overload
-    def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def submit[**P, R](
+        self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
     @overload
-    def submit(self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def submit[**P, R](self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
     @overload
     def submit(self: TakesBytes, command: bytes, /) -> Any: ...
@@ -73,37 +69,41 @@ class Requests(Generic[M]):
         return self._drive(lambda: self._requests.submit(command, *args, **kwargs))
 
     @overload
-    def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def query[**P, R](
+        self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
 
     @overload
-    def query(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def query[**P, R](self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
-    def query(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
+    def query[R](self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Read the state linearizably: the result includes every command acknowledged before this call."""
         return self._drive(lambda: self._requests.query(query, *args, **kwargs))
 
-    def _drive(self, ask: Callable[[], Awaitable[R]]) -> R:
+    def _drive[R](self, ask: Callable[[], Awaitable[R]]) -> R:
         return drive(self._requests._access, ask, INSTEAD, self._timeout)
 
     @overload
-    def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def peek[**P, R](
+        self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
 
     @overload
-    def peek(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def peek[**P, R](self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
-    def peek(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
+    def peek[R](self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> R:
         """Read this member's local state immediately. It may be stale."""
         return self._requests.peek(query, *args, **kwargs)
 
     @overload
-    def watch(
+    def watch[**P, R](
         self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> QueryWatch[R]: ...
 
     @overload
-    def watch(self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> QueryWatch[R]: ...
+    def watch[**P, R](self, query: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> QueryWatch[R]: ...
 
-    def watch(self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> QueryWatch[R]:
+    def watch[R](self, query: Callable[..., R], /, *args: Any, **kwargs: Any) -> QueryWatch[R]:
         """Iterate over the results of a query: first the current result, then each changed result."""
         return QueryWatch(self._requests.watch(query, *args, **kwargs))
 
@@ -139,7 +139,7 @@ class Requests(Generic[M]):
         """Return a lock that up to `permits` owners can hold at once: see `lock`."""
         return ReplicaLock(self._requests.semaphore(name, permits, ttl=ttl, timeout=timeout), on_lost)
 
-    def take(
+    def take[T](
         self: HasQueue[T],
         *,
         ttl: Duration = 60.0,
@@ -155,7 +155,7 @@ class Requests(Generic[M]):
         )
 
 
-class ClusterHandle(Requests[M]):
+class ClusterHandle[M: StateMachine | Machine](Requests[M]):
     """Requests, sessions, change events and administration: see `oarlock.Replica` for each method."""
 
     @property
@@ -203,7 +203,7 @@ class ClusterHandle(Requests[M]):
     change_members = waits(AsyncHandle[Any].change_members)
 
 
-class SessionPart(Generic[M]):
+class SessionPart[M: StateMachine | Machine]:
     """Runs the commands of a top-level or nested state machine exactly once.
 
     A nested state machine (a part) is an attribute that is a state machine itself, such as a `Dict`.
@@ -216,9 +216,11 @@ class SessionPart(Generic[M]):
         self._timeout = timeout
 
     @overload
-    def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def submit[**P, R](
+        self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
     @overload
-    def submit(self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def submit[**P, R](self, command: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
     @overload
     def submit(self: TakesBytes, command: bytes, /) -> Any: ...
@@ -227,7 +229,7 @@ class SessionPart(Generic[M]):
         return wait(lambda: self._part.submit(command, *args, **kwargs), INSTEAD, self._timeout)
 
 
-class Session(SessionPart[M]):
+class Session[M: StateMachine | Machine](SessionPart[M]):
     """A client session: each command runs exactly once, even if it has to be sent repeatedly.
 
     `Replica.session` opens a session, and `Replica.resume_session` resumes it.
@@ -247,7 +249,7 @@ class Session(SessionPart[M]):
         """The serial number of the next command."""
         return self._session.next_serial
 
-    def part(self, part: Part) -> SessionPart[Part]:
+    def part[Part: StateMachine](self, part: Part) -> SessionPart[Part]:
         """Address a nested state machine: see `Replica.part`."""
         return SessionPart(self._session.part(part), self._timeout)
 

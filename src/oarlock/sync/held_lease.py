@@ -14,15 +14,13 @@ import weakref
 from collections.abc import Coroutine
 from functools import partial
 from types import MethodType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from oarlock.errors import LockLost, OarlockError
 from oarlock.host.concurrency.background import background_loop, hold, soon
 from oarlock.library.recipes.lease import Lease
 from oarlock.sync.background import drive
 from oarlock.sync.held import POLL_SECONDS, Block, OnLost
-
-L = TypeVar("L", bound=Lease)
 
 INSTEAD = "oarlock.Replica or oarlock.connect"
 
@@ -33,7 +31,7 @@ class _Phase(enum.Enum):
     RELEASING = enum.auto()
 
 
-class HeldLease(Block, Generic[L]):
+class HeldLease[L: Lease](Block):
     """A lease for one `with` block."""
 
     _async_advice = INSTEAD

@@ -5,16 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.threads import CrossThreadCall
 from oarlock.sync.background import finish, prepare
 
-T = TypeVar("T")
 
-
-class Items(Generic[T]):
+class Items[T]:
     """The items of an endless iterator. Each item is delivered to one thread.
 
     Args:

@@ -17,7 +17,7 @@ import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from types import MethodType
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.errors import LeadershipLost
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking
@@ -29,8 +29,6 @@ from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.runtime.leader_jobs import enter_job, leave_job
 from oarlock.sync.background import wait
 from oarlock.sync.held import Held, OnLost
-
-R = TypeVar("R")
 
 
 class ReplicaLeadership(Held):
@@ -50,7 +48,7 @@ class ReplicaLeadership(Held):
         super().__init__(timeout=timeout, on_lost=on_lost)
         self._replica = replica
 
-    def run(self, job: Callable[[ReplicaLeadership], R]) -> R:
+    def run[R](self, job: Callable[[ReplicaLeadership], R]) -> R:
         """Run a job whenever this member leads, and return its result.
 
         This method works like `oarlock.ReplicaLeadership.run`, except that a blocking job cannot be

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from oarlock.library.durations import Duration
 from oarlock.library.named.client.channel_handles import ChannelCalls
@@ -20,18 +20,15 @@ from oarlock.sync.held import OnLost
 from oarlock.sync.recipes import INSTEAD, Job, QueryWatch
 from oarlock.sync.transaction import Transaction
 
-R = TypeVar("R")
-V = TypeVar("V")
-
 
 class _Blocks(Blocking):
     _requests: AsyncRequests[Any]
 
-    def _block(self, call: Callable[[], Awaitable[R]]) -> R:
+    def _block[R](self, call: Callable[[], Awaitable[R]]) -> R:
         return drive(self._requests._access, call, INSTEAD, self._requests._timeout)
 
 
-class NamedDict(DictCalls[V], _Blocks):
+class NamedDict[V](DictCalls[V], _Blocks):
     """A replicated dictionary, returned by `Cluster.dict`."""
 
     def watch(self, key: str) -> QueryWatch[V | None]:
@@ -65,7 +62,7 @@ class NamedSet(SetCalls, _Blocks):
         return QueryWatch(self._watch(Structures.set_contains, item))
 
 
-class NamedQueue(QueueCalls[V], _Blocks):
+class NamedQueue[V](QueueCalls[V], _Blocks):
     """A replicated work queue, returned by `Cluster.queue`."""
 
     def take(
@@ -86,11 +83,11 @@ class NamedQueue(QueueCalls[V], _Blocks):
         return QueryWatch(self._watch(Structures.queue_waiting))
 
 
-class NamedChannel(ChannelCalls[V], _Blocks):
+class NamedChannel[V](ChannelCalls[V], _Blocks):
     """A channel for broadcasts, returned by `Cluster.channel`."""
 
 
-class Consumer(ConsumerCalls[V], _Blocks):
+class Consumer[V](ConsumerCalls[V], _Blocks):
     """Takes jobs from queues and messages from channels, under one lease. See `Cluster.consumer`."""
 
     def take(
@@ -111,7 +108,7 @@ class ByName(Requests[Structures]):
     """The calls of a `Cluster` for named structures."""
 
     @overload
-    def dict(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedDict[V]: ...
+    def dict[V](self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedDict[V]: ...
 
     @overload
     def dict(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedDict[Any]: ...
@@ -121,7 +118,7 @@ class ByName(Requests[Structures]):
         return NamedDict(self._requests, name, type, retired)
 
     @overload
-    def queue(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedQueue[V]: ...
+    def queue[V](self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedQueue[V]: ...
 
     @overload
     def queue(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedQueue[Any]: ...
@@ -131,7 +128,7 @@ class ByName(Requests[Structures]):
         return NamedQueue(self._requests, name, type, retired)
 
     @overload
-    def channel(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedChannel[V]: ...
+    def channel[V](self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedChannel[V]: ...
 
     @overload
     def channel(
@@ -142,7 +139,7 @@ class ByName(Requests[Structures]):
         """Return the channel with this name, for messages of a `type`. For `retired`, see `dict`."""
         return NamedChannel(self._requests, name, type, retired)
 
-    def consumer(
+    def consumer[V](
         self, *sources: Source[V], prefetch: int = 1, ttl: Duration = 30.0, attempts: int | None = 5
     ) -> Consumer[V]:
         """Open a consumer of some queues and channels: see `oarlock.Cluster.consumer`."""

@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from oarlock.errors import LockHeld, RequestTimeout
 from oarlock.host.concurrency.callbacks import call_blocking, require_blocking, require_finished
@@ -26,9 +26,6 @@ from oarlock.sync.held_lease import INSTEAD as INSTEAD
 from oarlock.sync.held_lease import HeldLease
 from oarlock.sync.items import Items
 
-R = TypeVar("R")
-T = TypeVar("T")
-
 
 class ReplicaLock(HeldLease[AsyncLock]):
     """A lock, or one permit of a semaphore, for one `with` block or a job. See `Replica.lock`."""
@@ -42,7 +39,7 @@ class ReplicaLock(HeldLease[AsyncLock]):
         """Identifies this holder: its host name, its process ID and a random suffix."""
         return self._lease.owner
 
-    def run(self, job: Callable[[ReplicaLock], R]) -> R:
+    def run[R](self, job: Callable[[ReplicaLock], R]) -> R:
         """Run a job while holding the lock, and return its result.
 
         This method works like `oarlock.ReplicaLock.run`, except that a blocking job cannot be cancelled. The
@@ -64,7 +61,7 @@ class ReplicaLock(HeldLease[AsyncLock]):
             time.sleep(delay)
 
 
-class Job(HeldLease[AsyncJob[T]], Generic[T]):
+class Job[T](HeldLease[AsyncJob[T]]):
     """An item of a queue, for one `with` block. See `Replica.take`."""
 
     @property
@@ -107,7 +104,7 @@ class Job(HeldLease[AsyncJob[T]], Generic[T]):
         self._lease.stop()
 
 
-class QueryWatch(Generic[R]):
+class QueryWatch[R]:
     """An endless iterator over the results of a query, returned by `Replica.watch`."""
 
     def __init__(self, watch: AsyncWatch[R]) -> None:
@@ -133,7 +130,7 @@ class QueryWatch(Generic[R]):
         return wait(ask, unless_allowed(self._watch._access, INSTEAD), in_seconds(timeout))
 
 
-class _Boxed(Generic[R]):
+class _Boxed[R]:
     """Wraps results in tuples, because None is a valid result."""
 
     def __init__(self, watch: AsyncWatch[R]) -> None:

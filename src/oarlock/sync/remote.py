@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from oarlock.errors import RequestError
 from oarlock.library.named.state.structures import Structures
@@ -19,10 +19,8 @@ from oarlock.sync.named import ByName
 from oarlock.sync.recipes import INSTEAD
 from oarlock.tls import Certificates
 
-M = TypeVar("M", bound=StateMachine | Machine)
 
-
-class RemoteClient(ClusterHandle[M]):
+class RemoteClient[M: StateMachine | Machine](ClusterHandle[M]):
     """A client of a cluster, with the methods of `oarlock.RemoteClient`. See `connect`.
 
     Any number of threads can use the client at the same time. A forked child gets its own connection.
@@ -84,7 +82,7 @@ def connect(
 
 
 @overload
-def connect(
+def connect[M: StateMachine | Machine](
     machine: Callable[[], M] | M,
     endpoints: Target = None,
     *,

@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal
 
 from oarlock.errors import RequestError, Stopped
 from oarlock.host.concurrency.background import allow_at_exit, hold
@@ -23,8 +23,8 @@ from oarlock.host.web_servers import exit_if_worker_stops, is_booting_worker, un
 from oarlock.library.backup.settings import Backups
 from oarlock.library.member.monitoring import check_health, make_collector
 from oarlock.library.membership import MemberInfo
-from oarlock.library.replica import M
 from oarlock.library.replica import Replica as AsyncReplica
+from oarlock.machine import Machine, StateMachine
 from oarlock.machine.direct_calls import announce_start
 from oarlock.monitoring.health import Health
 from oarlock.node.parting import STOP_SECONDS
@@ -42,10 +42,8 @@ from oarlock.tls.secret import SecretArgument
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
 
-R = TypeVar("R")
 
-
-class Replica(ClusterHandle[M]):
+class Replica[M: StateMachine | Machine = StateMachine](ClusterHandle[M]):
     """One member of a cluster that replicates a state machine, with the arguments of `oarlock.Replica`.
 
     Any number of threads can use the replica at the same time. Without ``shared=True``, only the process that
@@ -283,7 +281,7 @@ class Replica(ClusterHandle[M]):
     transfer_leadership = waits(AsyncReplica[Any].transfer_leadership)
 
 
-def _copy(source: asyncio.Future[R], target: Future[R], notify: Messenger) -> None:
+def _copy[R](source: asyncio.Future[R], target: Future[R], notify: Messenger) -> None:
     """Mirror an asyncio future, which must not raise, to a concurrent future."""
     target.set_running_or_notify_cancel()
     source.add_done_callback(

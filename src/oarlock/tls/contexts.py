@@ -297,6 +297,6 @@ def _version_of(file: str) -> object:
         if isinstance(file, pem.Source):
             return file.pem()
         found = os.stat(file)
-    except (OSError, UsageError):
+    except OSError, UsageError:
         return None
     return found.st_ino, found.st_size, found.st_mtime_ns

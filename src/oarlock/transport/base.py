@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from oarlock.errors import SnapshotUnavailable
 from oarlock.raft.messages import Message
 from oarlock.raft.types import NodeId
 from oarlock.transport.snapshot_transfer import SnapshotReader
 
-Route = TypeVar("Route")
 OpenSnapshot = Callable[[int], SnapshotReader | None]
 
 
@@ -21,7 +20,7 @@ class _Callbacks(NamedTuple):
     on_removed: Callable[[NodeId], None] | None
 
 
-class BaseTransport(Generic[Route]):
+class BaseTransport[Route]:
     """Tracks the Raft groups that share a transport, and dispatches its events to them."""
 
     def __init__(self) -> None:

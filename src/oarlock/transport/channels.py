@@ -89,7 +89,7 @@ class ChannelTransport(BaseTransport[None]):
 
     async def fetch_snapshot(
         self, group: int, source: NodeId, index: int, offset: int
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         other = self._network.find(self.cluster_id, source)
         known = source in self._members.get(group, ()) or source in self._inbound_peers
         if other is None or not known or not self._running:

@@ -63,7 +63,7 @@ class SnapshotReader(Protocol):
     def close(self) -> None: ...
 
 
-async def read_chunks(reader: SnapshotReader, offset: int) -> AsyncGenerator[bytes, None]:
+async def read_chunks(reader: SnapshotReader, offset: int) -> AsyncGenerator[bytes]:
     """Yield the bytes from `offset` on, read in a worker thread.
 
     The generator waits for any pending disk read before it exits.
@@ -149,7 +149,7 @@ async def fetch(
     ssl_client: ssl.SSLContext | None,
     request: Fetch,
     opened: Callable[[asyncio.StreamWriter], None],
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the bytes of a snapshot from `request.offset` on, for `TcpTransport.fetch_snapshot`.
 
     The callback `opened` receives the connection, so that the caller can abort the transfer. If the transfer

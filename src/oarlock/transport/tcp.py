@@ -213,7 +213,7 @@ class TcpTransport(BaseTransport[_Addresses]):
 
     async def fetch_snapshot(
         self, group: int, source: NodeId, index: int, offset: int
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield the bytes of another member's snapshot: see `oarlock.runtime.ports.Transport`."""
         hello = self.handshaker.hello(source, self._own_urls)
         addresses = self._addresses(source, self._members.get(group, {}))

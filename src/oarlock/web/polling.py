@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from ssl import SSLContext
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from oarlock.client.endpoints import Address
 from oarlock.client.status_pages import fetch_page
@@ -28,13 +28,11 @@ MEMBERS_MAX: Final = 64
 _LATEST: Final = 2.0**32
 """Upper bound for timestamps (the year 2106), because browsers cannot format arbitrary numbers as dates."""
 
-Answer = TypeVar("Answer")
-
 
 class Fetch(Protocol):
     """Fetches the status pages of members."""
 
-    async def __call__(self, url: str, kind: type[Answer]) -> Answer | str:
+    async def __call__[Answer](self, url: str, kind: type[Answer]) -> Answer | str:
         """Return the decoded page at a URL, or why there is none."""
 
     def close(self) -> None: ...
@@ -112,7 +110,7 @@ class HttpFetch:
         self._ssl = ssl
         self._threads = ThreadPoolExecutor(2 * MEMBERS_MAX, "oarlock-live")
 
-    async def __call__(self, url: str, kind: type[Answer]) -> Answer | str:
+    async def __call__[Answer](self, url: str, kind: type[Answer]) -> Answer | str:
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._threads, fetch_page, url, kind, TIMEOUT, self._ssl)
 

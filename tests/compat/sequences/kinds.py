@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from google.protobuf.message import Message
 from google.protobuf.text_format import MessageToString
@@ -12,7 +12,6 @@ from google.protobuf.text_format import MessageToString
 if TYPE_CHECKING:
     from tests.compat.sequences.server import Server
 
-Choice = TypeVar("Choice")
 
 _KEYS = (b"a", b"a\0", b"ab", b"b", b"bb", b"c", b"\0", b"\xff", b"k" * 479, b"k" * 600, b"k" * 599 + b"l")
 _KEYS_MAX = 6
@@ -43,7 +42,7 @@ class Chance(random.Random):
     def hit(self, probability: float) -> bool:
         return self.random() < probability
 
-    def one_of(self, *choices: Choice) -> Choice:
+    def one_of[Choice](self, *choices: Choice) -> Choice:
         return self.choice(choices)
 
     def key(self) -> bytes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -12,7 +12,6 @@ from oarlock.rpc.grpc import Channel, ClientStream, RpcError, StatusCode
 from tests.compat.sequences.kinds import Step
 from tests.compat.sequences.revisions import move
 
-Request = TypeVar("Request", bound=Message)
 LastAnswer = Callable[[], Awaitable[object]]
 Cleaning = Callable[["Server"], Awaitable[None]]
 _IDS = ("cluster_id", "member_id", "raft_term")
@@ -75,7 +74,7 @@ class Server:
         """Have `clean` remove what a step leaves, before the next sequence."""
         self._to_clean[clean] = None
 
-    def moved(self, request: Request) -> Request:
+    def moved[Request: Message](self, request: Request) -> Request:
         """A request with revisions as the server counts them."""
         copy = type(request)()
         copy.CopyFrom(request)

@@ -224,7 +224,7 @@ def one_by_one(adapter, steps, time):
         with CommandClock(time, twin.extensions):
             try:
                 results.append(msgspec.msgpack.encode(getattr(twin.machine, method)(*arguments)))
-            except (oarlock.OarlockError, OverflowError):
+            except oarlock.OarlockError, OverflowError:
                 return twin.machine, None
     return twin.machine, results
 

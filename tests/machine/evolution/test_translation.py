@@ -342,7 +342,7 @@ T = TypeVar("T")
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046 (as in many programs)
     item: T
 
 

@@ -168,7 +168,7 @@ class Program:
         while True:
             try:
                 await work()
-            except (TimeoutError, ExceptionGroup):
+            except TimeoutError, ExceptionGroup:
                 self.note()
 
     async def blocking(self) -> None:

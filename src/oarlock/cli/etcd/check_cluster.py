@@ -11,7 +11,7 @@ import click
 from oarlock.cli.etcd.connection import HTTP1, tls_context
 from oarlock.cli.failure import INVALID_INPUT, Failure
 from oarlock.cli.flags import command
-from oarlock.cli.options import Command, duration_option, endpoints_option, tls_options, together
+from oarlock.cli.options import duration_option, endpoints_option, tls_options, together
 from oarlock.cli.runners import run_async
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ DEVIATION_MAX = 0.1
 """Maximum acceptable standard deviation of the latency, in seconds."""
 
 
-def _load_options(prefix: str) -> Callable[[Command], Command]:
+def _load_options[Command: Callable[..., Any]](prefix: str) -> Callable[[Command], Command]:
     return together(
         tls_options,
         click.option(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     from oarlock.client import Client
 
-Result = TypeVar("Result")
 
 HTTP1 = ("http/1.1",)
 """The ALPN protocol list for plain HTTP requests, such as `/metrics`."""
@@ -88,7 +87,7 @@ def make_client(options: dict[str, Any], endpoint: str = "") -> Client:
         raise click.UsageError(str(error)) from None
 
 
-def run_client(call: Callable[[Client], Awaitable[Result]], options: dict[str, Any]) -> Result:
+def run_client[Result](call: Callable[[Client], Awaitable[Result]], options: dict[str, Any]) -> Result:
     """Run `call` with a connected client, and close the client afterwards."""
 
     async def main() -> Result:

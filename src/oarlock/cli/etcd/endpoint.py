@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -23,7 +23,6 @@ from oarlock.rpc.grpc import RpcError, StatusCode
 if TYPE_CHECKING:
     from oarlock.client import Client
 
-Result = TypeVar("Result")
 
 STATUS_HEADING = (
     *("endpoint", "ID", "version", "db size", "is leader", "is learner", "raft term"),
@@ -169,7 +168,7 @@ def _query_endpoints(
     return found, code
 
 
-def query_all(
+def query_all[Result](
     ask: Callable[[Client], Awaitable[Result]],
     cluster: bool,
     options: dict[str, Any],

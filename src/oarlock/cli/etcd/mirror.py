@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from itertools import groupby
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import click
 
@@ -33,8 +33,6 @@ BATCH_BYTES = 512 << 10
 """Maximum size of one batch of copied keys. Servers accept requests of up to 1.5 MiB."""
 REPORT_SECONDS = 30.0
 _START_OVER = "delete the copies at the destination, and start the mirror again"
-
-Result = TypeVar("Result")
 
 
 class PrefixMapping(NamedTuple):
@@ -267,7 +265,7 @@ class Mirror:
             await self._retry(partial(self._destination.txn, then=part))
             self._copied += len(part)
 
-    async def _retry(self, call: Callable[[], Awaitable[Result]]) -> Result:
+    async def _retry[Result](self, call: Callable[[], Awaitable[Result]]) -> Result:
         """Retry a call until it gets a response. Retries are safe because the mirror is the only writer."""
         warned = False
         while True:

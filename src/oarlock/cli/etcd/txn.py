@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -30,8 +30,6 @@ from oarlock.cli.quoting import QUOTED, unquoted
 from oarlock.cli.standard_input import input_lines, read_command
 from oarlock.client import txn
 from oarlock.rpc.etcd_pb import rpc_pb2
-
-Item = TypeVar("Item")
 
 _COMPARISON = re.compile(rf"(\w+)\(({QUOTED})\)\s*(=|!=|<|>)\s*({QUOTED})")
 _TARGETS = {
@@ -61,7 +59,7 @@ def txn_command(interactive: bool, **options: Any) -> None:
     """
     numbered = enumerate(input_lines(), 1)
 
-    def read(prompt: str, parse: Callable[[str], Item]) -> Iterator[Item]:
+    def read[Item](prompt: str, parse: Callable[[str], Item]) -> Iterator[Item]:
         if interactive:
             click.echo(prompt)
         for number, line in numbered:

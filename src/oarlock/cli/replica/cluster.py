@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from oarlock.library.remote.client import RemoteAccess
     from oarlock.library.remote.endpoints import Endpoints
 
-T = TypeVar("T")
 
 FILE = click.Path(dir_okay=False, path_type=Path)
 DIRECTORY = click.Path(file_okay=False, path_type=Path)
@@ -45,7 +44,7 @@ def note_target(target: object) -> None:
     set_hints(READY_MEMBER if target is None and not target_in_environment() else None)
 
 
-def with_cluster(endpoints: Endpoints, timeout: float, use: Callable[[RemoteAccess], Awaitable[T]]) -> T:
+def with_cluster[T](endpoints: Endpoints, timeout: float, use: Callable[[RemoteAccess], Awaitable[T]]) -> T:
     """Connect without the state machine's class, make requests, and disconnect."""
     import asyncio
 

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from difflib import get_close_matches
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.cli.failure import Failure
 from oarlock.cli.replica.client import endpoints_of
@@ -17,8 +17,6 @@ from oarlock.library.named.state.summaries import Overview, Summary
 from oarlock.library.remote.client import Cluster
 from oarlock.ready.inspection import job_id, job_rows, lacks_query, new_cluster
 
-R = TypeVar("R")
-
 NO_STRUCTURES = "the members run a class of their own, and have no named structures"
 
 
@@ -28,16 +26,16 @@ class Inspector:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
 
-    def run(self, request: Coroutine[Any, Any, R]) -> R:
+    def run[R](self, request: Coroutine[Any, Any, R]) -> R:
         try:
             return asyncio.run(request)
         except (RequestTimeout, OutcomeUnknown) as error:
             raise Failure(f"{error}; run `oarlock replica status` to find the reason") from None
 
-    def query(self, method: Callable[..., R], *arguments: Any) -> R:
+    def query[R](self, method: Callable[..., R], *arguments: Any) -> R:
         return self.run(self.cluster.query(method, *arguments))
 
-    def submit(self, method: Callable[..., R], *arguments: Any) -> R:
+    def submit[R](self, method: Callable[..., R], *arguments: Any) -> R:
         return self.run(self.cluster.submit(method, *arguments))
 
     def overview(self, first: str = "") -> Overview:

@@ -16,15 +16,12 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Executor, Future
 from contextlib import suppress
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.threads import CrossThreadCall, has_greenlets, start_thread, unpatched
 from oarlock.host.forks import close_inherited
-
-R = TypeVar("R")
-Ts = TypeVarTuple("Ts")
 
 EXIT_SECONDS = 3.0
 """Timeout for releasing locks and closing replicas that are still in use at exit."""
@@ -45,7 +42,7 @@ class _Loop(asyncio.BaseEventLoop):
 
     time = staticmethod(monotonic)
 
-    def run_in_executor(
+    def run_in_executor[*Ts, R](
         self, executor: Executor | None, func: Callable[[*Ts], R], *args: *Ts
     ) -> asyncio.Future[R]:
         if executor is not None:
@@ -186,7 +183,7 @@ def soon(function: Callable[[], object]) -> None:
     _here().loop().call_soon_threadsafe(function)
 
 
-def post(ask: Callable[[], Awaitable[R]]) -> CrossThreadCall[R]:
+def post[R](ask: Callable[[], Awaitable[R]]) -> CrossThreadCall[R]:
     """Start an asynchronous function in the background thread, and return a handle to the call."""
     return CrossThreadCall(_here().loop(), ask).start()
 

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.errors import UsageError
-
-R = TypeVar("R")
 
 
 def require_runnable(function: object) -> None:
@@ -46,19 +44,19 @@ def require_finished(result: object) -> None:
         raise UsageError(f"the handler has returned {result!r}, which would never run: iterate over it")
 
 
-def call_blocking(function: Callable[..., R], *args: Any) -> R:
+def call_blocking[R](function: Callable[..., R], *args: Any) -> R:
     """Call a function. Raise `UsageError` if it returns a coroutine."""
     return _no_coroutine(function, function(*args))
 
 
-async def call_async(function: Callable[..., Awaitable[R]], *args: Any) -> R:
+async def call_async[R](function: Callable[..., Awaitable[R]], *args: Any) -> R:
     """Like `call_blocking`, but await the result. A plain function has done its work when it returns."""
     require_runnable(function)
     result = function(*args)
     return _no_coroutine(function, await result if inspect.isawaitable(result) else result)
 
 
-def _no_coroutine(function: object, result: R) -> R:
+def _no_coroutine[R](function: object, result: R) -> R:
     if inspect.iscoroutine(result):
         result.close()
         raise UsageError(

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
-
-R = TypeVar("R")
+from typing import Any
 
 _cleanups: set[asyncio.Task[Any]] = set()
 
 
-def uninterrupted(cleanup: Coroutine[Any, Any, R]) -> Awaitable[R]:
+def uninterrupted[R](cleanup: Coroutine[Any, Any, R]) -> Awaitable[R]:
     """Run a cleanup that continues if its caller is cancelled again, as anyio does at every `await`."""
     _cleanups.add(task := asyncio.create_task(cleanup))
     task.add_done_callback(_cleanups.discard)
     return shielded(task)
 
 
-def shielded(work: asyncio.Future[R]) -> asyncio.Future[R]:
+def shielded[R](work: asyncio.Future[R]) -> asyncio.Future[R]:
     """Return a future for the outcome of `work`, which can be cancelled without cancelling `work`.
 
     The outcome is then of no interest. From Python 3.14 on, `asyncio.shield` would log it if it is an error,

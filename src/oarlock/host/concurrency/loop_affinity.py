@@ -10,12 +10,9 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from oarlock.errors import RequestTimeout, UsageError
 from oarlock.host.concurrency.threads import CrossThreadCall
-
-T = TypeVar("T")
 
 
 def running_loop() -> asyncio.AbstractEventLoop:
@@ -67,7 +64,7 @@ class LoopAffinity:
         if os.getpid() != self._process:
             raise UsageError(self._misuse_message())
 
-    def call(self, function: Callable[[], T], timeout: float) -> T:
+    def call[T](self, function: Callable[[], T], timeout: float) -> T:
         """Call a function that reads the loop-bound object; this method is safe to use from any thread.
 
         Raises:
@@ -85,7 +82,7 @@ class LoopAffinity:
 
         return self.wait_for(run, timeout)
 
-    def wait_for(self, function: Callable[[], Awaitable[T]], timeout: float) -> T:
+    def wait_for[T](self, function: Callable[[], Awaitable[T]], timeout: float) -> T:
         """Run a coroutine on the loop, from another thread. Raises `RequestTimeout`."""
         call = CrossThreadCall(self._loop, function).start()
         if not call.wait(timeout):

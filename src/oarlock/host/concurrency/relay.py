@@ -10,11 +10,9 @@ from contextlib import suppress
 from contextvars import Context, ContextVar
 from functools import partial
 from types import coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.host.concurrency.loop_affinity import running_loop
-
-R = TypeVar("R")
 
 
 class _Mailbox:
@@ -60,7 +58,7 @@ def is_inline() -> bool:
     return _inline.get() and asyncio._get_running_loop() is None
 
 
-async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitable[R]]) -> R:
+async def relay[R](loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitable[R]]) -> R:
     """Run an asynchronous function on `loop`, from any loop. Calls and cancellations keep their order."""
     if is_inline():
         return await _yield(function)
@@ -95,7 +93,7 @@ async def relay(loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitabl
         del future  # See `run`.
 
 
-def run_inline(call: Callable[[], Awaitable[R]], wait: Callable[[Callable[[], Awaitable[Any]]], Any]) -> R:
+def run_inline[R](call: Callable[[], Awaitable[R]], wait: Callable[[Callable[[], Awaitable[Any]]], Any]) -> R:
     """Run a coroutine that only awaits `relay` in a thread without a loop. `wait` does the relaying."""
     steps, before = None, _inline.get()
     try:
@@ -123,5 +121,5 @@ def _settle(future: asyncio.Future[Any], settle: Callable[[Any], None], outcome:
 
 
 @coroutine
-def _yield(function: Callable[[], Awaitable[R]]) -> Generator[Callable[[], Awaitable[R]], R, R]:
+def _yield[R](function: Callable[[], Awaitable[R]]) -> Generator[Callable[[], Awaitable[R]], R, R]:
     return (yield function)

@@ -21,10 +21,9 @@ from importlib import import_module
 from itertools import compress, starmap
 from operator import is_, methodcaller
 from types import FrameType
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
-R = TypeVar("R")
 Messenger = Callable[[Callable[[], object]], object]
 """A thread-safe function that schedules a non-blocking callback to wake the receiving thread."""
 _WAIT_SECONDS_MAX = 0.2 if sys.platform == "win32" else 3600.0
@@ -140,7 +139,7 @@ class _Inbox:
 _inboxes: WeakKeyDictionary[object, _Inbox] = WeakKeyDictionary()
 
 
-class CrossThreadCall(Generic[R]):
+class CrossThreadCall[R]:
     """A call of a coroutine function on the event loop of another thread.
 
     Unlike a `concurrent.futures.Future`, a `CrossThreadCall` has no lock that the loop must acquire. An

@@ -9,7 +9,7 @@ from oarlock.lab.exercises.trial import APPEND_ONLY, COMMITS_LAST, NO_WAY_BACK, 
 from oarlock.raft import leader, log_changes, votes
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, Message, PreVote, RequestVote
 from oarlock.raft.progress import Progress, ProgressState
-from oarlock.raft.quorum import Value, VoteResult
+from oarlock.raft.quorum import VoteResult
 from oarlock.raft.raft import Raft
 from oarlock.raft.reasons import Reason
 from oarlock.raft.roles import Role
@@ -97,7 +97,7 @@ class Adapter:
             results.append(index)
         return min(results)
 
-    def jointly_agreed(
+    def jointly_agreed[Value: (int, float)](
         self, configuration: Configuration, values: Mapping[NodeId, Value], default: Value
     ) -> Value:
         """Like `oarlock.raft.quorum.agreed`, for a joint configuration."""

@@ -9,14 +9,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from hashlib import blake2b
 from itertools import count
-from typing import TypeVar
 
 import msgspec
 
 from oarlock.lab.exercises.verdict import TOGETHER
 
 Commands = tuple[tuple[float, str], ...]
-Option = TypeVar("Option")
 
 
 class Scenario(msgspec.Struct, frozen=True):
@@ -244,7 +242,7 @@ def random_scenario(name: str, number: int) -> Scenario:
     """
     draws = count()
 
-    def pick(options: Sequence[Option]) -> Option:
+    def pick[Option](options: Sequence[Option]) -> Option:
         # The methods of `random.Random` may change between versions of Python.
         digest = blake2b(f"{name} {number} {next(draws)}".encode(), digest_size=4).digest()
         return options[int.from_bytes(digest) % len(options)]

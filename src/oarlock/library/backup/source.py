@@ -136,7 +136,7 @@ class StoreSource:
             _log.warning("the restore is retried: %s", error)
             await asyncio.sleep(_LIST_SECONDS)
             return False
-        except (DataDirError, DiskFailure):
+        except DataDirError, DiskFailure:
             raise
         except StorageError as error:
             raise StorageError(

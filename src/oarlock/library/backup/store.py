@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar, TypeVarTuple, cast
+from typing import cast
 
 from oarlock.errors import StorageError
 from oarlock.host.clock import monotonic
@@ -26,9 +26,6 @@ from oarlock.raft.types import StoredSnapshot
 from oarlock.storage.files import File
 from oarlock.storage.snapshot_file import Footer, Label
 from oarlock.wire.handshake import Landmark
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 STALL_SECONDS, _STALL_SECONDS_MAX = 60.0, 3600.0
 """How long a step may take, such as a listing, or the transfer of a few megabytes. Each stall doubles it."""
@@ -78,7 +75,7 @@ class BackupStore:
         since = self._thread.busy_since
         return since is not None and monotonic() > since + STALL_SECONDS
 
-    async def call(self, function: Callable[[*Ts], T], *arguments: *Ts) -> T:
+    async def call[*Ts, T](self, function: Callable[[*Ts], T], *arguments: *Ts) -> T:
         """Run a function in a thread, after all earlier calls. It has ended when this method has."""
         async with self._turn:
             failed_at = self._thread.failed_at
@@ -95,7 +92,7 @@ class BackupStore:
                 if thread.has_stalled:  # The step may only be slow, like S3's copy of a large file.
                     self._limits[kind] = max(min(2 * thread.limit, _STALL_SECONDS_MAX), thread.limit)
 
-    async def _in_thread(self, function: Callable[[], T]) -> T:
+    async def _in_thread[T](self, function: Callable[[], T]) -> T:
         outcome: Future[T] = Future()
 
         def run() -> None:

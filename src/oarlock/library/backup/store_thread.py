@@ -9,13 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.threads import start_thread, unpatched
 from oarlock.library.backup.places import Place, StoreFailure, place_at, reporting, shown
-
-T = TypeVar("T")
 
 THREADS_MAX = 8
 """Closing a connection usually ends its thread, but nothing ends one that hangs in a dead mount."""
@@ -51,7 +49,7 @@ class StoreThread:
     def is_closed(self) -> bool:
         return bool(self._closed_because)
 
-    def run(self, action: str, step: Callable[[Place], T], extra_seconds: float = 0.0) -> T:
+    def run[T](self, action: str, step: Callable[[Place], T], extra_seconds: float = 0.0) -> T:
         """Run a step in this thread, and wait for it. Raises `StoreFailure` or the step's own error."""
         self._check_open()
         if self not in _running:

@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -41,8 +41,6 @@ from oarlock.machine.built_in.sessions import MANAGEMENT
 from oarlock.machine.built_in.tenure import Tenure, runs_application
 from oarlock.machine.values.calls import Call, decode_call, encode_decoded
 from oarlock.machine.values.usual_calls import with_stamp
-
-T = TypeVar("T")
 
 _DRAIN_SECONDS = 1.0
 """How long commands wait for earlier ones on another route, which they would otherwise overtake."""
@@ -275,7 +273,7 @@ class Router:
 
     # ---- Reads
 
-    async def read(
+    async def read[T](
         self, here: Attempt[T], elsewhere: Attempt[T], timeout: float, is_brief: bool = False
     ) -> T:
         left, deadline = timeout, self._clock() + timeout

@@ -12,11 +12,8 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from oarlock.errors import DataDirError
-
-T = TypeVar("T")
 
 HANDOVER_SECONDS = 35.0
 """gunicorn and Kubernetes give a process 30 seconds to exit."""
@@ -25,7 +22,7 @@ _POLL_SECONDS = 0.05
 _log = logging.getLogger("oarlock.library")
 
 
-async def when_released(directory: Path | None, start: Callable[[], Awaitable[T]]) -> T:
+async def when_released[T](directory: Path | None, start: Callable[[], Awaitable[T]]) -> T:
     """Start a member, retrying for a while if another process has locked its data directory."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + HANDOVER_SECONDS

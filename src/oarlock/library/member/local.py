@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from oarlock.errors import (
     Busy,
@@ -75,7 +75,6 @@ from oarlock.storage.datadir import unusable
 if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
 
-T = TypeVar("T")
 
 _log = logging.getLogger("oarlock.library")
 
@@ -504,6 +503,6 @@ def _restored(data_dir: Path | None, runtime: Runtime) -> Restored | None:
     return None if source is None else Restored(source, time.time, forget)
 
 
-def _follow(source: asyncio.Future[T], follower: asyncio.Future[T] | None) -> asyncio.Future[T]:
+def _follow[T](source: asyncio.Future[T], follower: asyncio.Future[T] | None) -> asyncio.Future[T]:
     """Return a future that mirrors `source` and can be cancelled without cancelling `source`."""
     return shielded(source) if follower is None or follower.cancelled() else follower

@@ -11,9 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import date
 from random import Random
 from types import FrameType
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _BYSTANDERS = ("logging.", "oarlock.", "sqlalchemy.engine.", "sqlalchemy.pool.", "sqlalchemy.sql.compiler.")
 """These modules read the clock for their own records."""
@@ -22,7 +20,7 @@ _OF_DATES = frozenset({"now", "today", "utcnow"})
 _OF_HOSTS = frozenset({"gethostname", "getpid", "getrandom", "uname", "urandom"})
 
 
-def watch_for_randomness(function: Callable[[], T]) -> tuple[T, bool]:
+def watch_for_randomness[T](function: Callable[[], T]) -> tuple[T, bool]:
     """Return the result of a function, and whether it has used such a source."""
     has_drawn = False
 

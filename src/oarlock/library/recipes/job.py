@@ -19,7 +19,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 import msgspec
 
@@ -56,8 +56,6 @@ from oarlock.library.recipes.verdicts import (
 )
 from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.machine.values.results import UnreadableResult, split_result
-
-T = TypeVar("T")
 
 _log = logging.getLogger("oarlock.library")
 
@@ -104,7 +102,7 @@ class _Stop:
             wait.reschedule(0)
 
 
-class Job(Lease, Generic[T]):
+class Job[T](Lease):
     """An item of a queue, for one `async with` block. See `Replica.take`.
 
     Attributes:
@@ -345,7 +343,7 @@ class Job(Lease, Generic[T]):
         try:
             if self._is_fresh or await self._refresh():
                 return True
-        except (asyncio.CancelledError, OarlockError):
+        except asyncio.CancelledError, OarlockError:
             await self._refund()
             raise
         await self._refund()

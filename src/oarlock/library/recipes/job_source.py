@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from oarlock.batteries.queue import Queue, Task
 from oarlock.errors import UsageError
 from oarlock.library.recipes.lease import Handle
 from oarlock.library.recipes.verdicts import Verdict
 from oarlock.library.recipes.watch import QueryWatch
-
-H = TypeVar("H")
 
 _OWN_SHARE = 4
 """Other workers take from a backlog too, so one counts on only one in this many of its items."""
@@ -43,7 +41,7 @@ class Backlog:
         return True
 
 
-class JobSource(ABC, Generic[H]):
+class JobSource[H](ABC):
     """The queue of a `Job`. Each request goes through a handle, which has the timeout for it.
 
     Attributes:

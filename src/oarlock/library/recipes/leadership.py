@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from oarlock.errors import Busy, LeadershipLost, RequestTimeout, Stopped, UsageError
 from oarlock.host.clock import suspended
@@ -30,8 +30,6 @@ from oarlock.runtime.leader_jobs import enter_job, leave_job
 
 if TYPE_CHECKING:
     from oarlock.runtime.runtime import Runtime
-
-R = TypeVar("R")
 
 
 PAUSE_SECONDS = 0.1
@@ -60,10 +58,10 @@ class ReplicaLeadership:
         """Why the block has to stop, even if this member still leads."""
 
     @overload
-    async def run(self, job: Callable[[ReplicaLeadership], Awaitable[R]]) -> R: ...
+    async def run[R](self, job: Callable[[ReplicaLeadership], Awaitable[R]]) -> R: ...
 
     @overload
-    async def run(self, job: Callable[[ReplicaLeadership], R]) -> R: ...
+    async def run[R](self, job: Callable[[ReplicaLeadership], R]) -> R: ...
 
     async def run(self, job: Callable[[ReplicaLeadership], Any]) -> Any:
         """Run a job whenever this member leads, and return its result.
@@ -112,7 +110,7 @@ class ReplicaLeadership:
             try:
                 await self._access.wait_for_leader(runtime.limits.request_timeout)
                 self.token = self._access.epoch + self._term if self._may_work_in(self._term) else 0
-            except (Busy, RequestTimeout):
+            except Busy, RequestTimeout:
                 await asyncio.sleep(PAUSE_SECONDS)
         self._block = asyncio.timeout(None)
         await self._block.__aenter__()

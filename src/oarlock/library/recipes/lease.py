@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from oarlock.errors import LockLost, OarlockError, RequestError, RequestTimeout, UsageError
 from oarlock.host.clock import clock_step, suspended
@@ -29,8 +29,6 @@ from oarlock.library.access import Access
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.watch import OUTAGE, QueryWatch, pause_after
 from oarlock.machine.clock import SECONDS_MAX
-
-R = TypeVar("R")
 
 RENEW_AFTER = 1 / 3
 """The fraction of the TTL after which a lease is renewed."""
@@ -233,7 +231,7 @@ class Lease(ABC):
             why = f"ttl={self._ttl:g} is too short for {self._what}, because a command takes {latency:.2g} s"
             raise RequestTimeout(self._ttl, False, why)
 
-    def _on_loop(self, function: Callable[[], Awaitable[R]]) -> Awaitable[R]:
+    def _on_loop[R](self, function: Callable[[], Awaitable[R]]) -> Awaitable[R]:
         """Run a step that needs asyncio."""
         return relay(self._loop, function)
 

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 from weakref import WeakKeyDictionary
 
 from oarlock.batteries.locks import Locks
@@ -29,7 +29,6 @@ from oarlock.library.recipes.verdicts import restart_delay
 from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.machine.built_in.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
 
-R = TypeVar("R")
 _RESTORED_SECONDS = 10.0
 """How long a holder tries to release its lock in a restored cluster."""
 _WATCHED_MAX = 256
@@ -82,10 +81,10 @@ class ReplicaLock(Lease):
         self._watching: asyncio.Task[None] | None = None
 
     @overload
-    async def run(self, job: Callable[[ReplicaLock], Awaitable[R]]) -> R: ...
+    async def run[R](self, job: Callable[[ReplicaLock], Awaitable[R]]) -> R: ...
 
     @overload
-    async def run(self, job: Callable[[ReplicaLock], R]) -> R: ...
+    async def run[R](self, job: Callable[[ReplicaLock], R]) -> R: ...
 
     async def run(self, job: Callable[[ReplicaLock], Any]) -> Any:
         """Run a job while holding the lock, and return its result.
@@ -146,7 +145,7 @@ class ReplicaLock(Lease):
         try:
             self.token = await self._wait_in_queue(deadline)
             self._acquired_at = self._loop.time()
-        except (RequestTimeout, asyncio.CancelledError):
+        except RequestTimeout, asyncio.CancelledError:
             if self._maybe_queued:
                 await self._abandon(self._withdraw)
                 self._maybe_queued = False

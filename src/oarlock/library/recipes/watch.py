@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from typing import Generic, TypeVar
 
 from oarlock.errors import Busy, OutcomeUnknown, RequestError, RequestTimeout
 from oarlock.host.clock import monotonic
@@ -21,8 +20,6 @@ from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.long_polls import digest
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.values.calls import decode_call
-
-R = TypeVar("R")
 
 _log = logging.getLogger("oarlock.library")
 
@@ -37,7 +34,7 @@ _WARNING_SECONDS = 60.0
 _warned_at = -math.inf
 
 
-class QueryWatch(Generic[R]):
+class QueryWatch[R]:
     """An endless iterator over the results of a query, returned by `Replica.watch`.
 
     The first result is linearizable, and later ones never go back in time, even after a failover. Results are

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator, Sequence
 from pathlib import Path
-from typing import Any, Self, TypeVar, cast, overload
+from typing import Any, Self, cast, overload
 from weakref import WeakSet
 
 from oarlock.errors import UsageError
@@ -27,7 +27,6 @@ from oarlock.machine.byte_commands import is_machine, stand_in
 from oarlock.raft import Configuration
 from oarlock.tls import Certificates
 
-M = TypeVar("M", bound=StateMachine | Machine)
 Target = str | Path | Sequence[str] | None
 """A client's file, or the URLs of members, or None for those in the environment."""
 
@@ -72,7 +71,7 @@ class RemoteAccess(LinkAccess[FailoverLink]):
         return decode_configuration(await self.ask(GetConfiguration, self._timeout, repeat=True))
 
 
-class RemoteClient(ClusterHandle[M]):
+class RemoteClient[M: StateMachine | Machine](ClusterHandle[M]):
     """A network client with the request API of a `Replica`, for members with `serve=…`. See `connect`."""
 
     _access: RemoteAccess
@@ -131,7 +130,7 @@ def connect(
 
 
 @overload
-def connect(
+def connect[M: StateMachine | Machine](
     machine: Callable[[], M] | M,
     endpoints: Target = None,
     *,

@@ -180,7 +180,7 @@ class BlockingChannel:
         try:
             data = self._stream.read(seconds)
             messages = self.conversation.receive(data, monotonic()) if data else []
-        except (Broken, WireError):
+        except Broken, WireError:
             self.abort()
             return None
         response = None

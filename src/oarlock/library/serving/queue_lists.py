@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Annotated, Any, Generic, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.library.long_polls import READY_QUEUES, digest
-
-Q = TypeVar("Q")
 
 QUEUES_MAX, NAME_MAX = 1000, 200
 """The limits on the queues of one wait, and on their names, are those of a consumer."""
@@ -50,12 +48,12 @@ def decode_queues_wait(call: bytes) -> QueuesWait:
         raise UsageError(f"not a wait for queues: {error}") from None
 
 
-class _Kept(NamedTuple, Generic[Q]):
+class _Kept[Q](NamedTuple):
     queues: dict[Q, str]
     until: float
 
 
-class QueueLists(Generic[Q]):
+class QueueLists[Q]:
     """The lists of queues for which consumers have recently waited. Consumers with equal lists share one.
 
     Args:

@@ -13,7 +13,6 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from oarlock.errors import Busy, IncompatibleCode, RequestTimeout, Stopped, UsageError, with_code
 from oarlock.host.clock import suspended
@@ -32,8 +31,6 @@ from oarlock.machine.built_in.sessions import encode_close
 from oarlock.machine.clock import QueryClock
 from oarlock.runtime.reads import OnReady
 from oarlock.runtime.runtime import Runtime
-
-T = TypeVar("T")
 
 _log = logging.getLogger("oarlock.library")
 
@@ -244,7 +241,7 @@ class Reads:
         if not self._trusted.is_set():
             raise Busy(_UNVERIFIED)
 
-    def read(self, query: Callable[[], T], clock: QueryClock) -> T:
+    def read[T](self, query: Callable[[], T], clock: QueryClock) -> T:
         """Run a query on the local state, after checking that the state is readable."""
         self.check_readable()
         try:
@@ -255,7 +252,7 @@ class Reads:
             self.machine.on_failed_query(error)
             raise
 
-    def read_briefly(self, query: Callable[[], T], clock: QueryClock) -> T:
+    def read_briefly[T](self, query: Callable[[], T], clock: QueryClock) -> T:
         """Like `read`, but raise `QueryInterrupted` if the query belongs in a thread."""
         if self.machine.backend.has_transactions:
             query = partial(self._slow.attempt, query)
@@ -267,7 +264,7 @@ class Reads:
             return query
         return query._replace(run=partial(self._slow.skip_attempt, query.run))
 
-    def peek(self, query: Callable[[], T], *, briefly: bool = False) -> T:
+    def peek[T](self, query: Callable[[], T], *, briefly: bool = False) -> T:
         """Run a query at once. Raises `Busy` if the state lacks what this member's callers may have seen."""
         # A forwarded call can return before this member has reached the entry at which it stands by.
         is_behind = self.index > self.machine.applied_index and not self.runtime.is_faulty
@@ -276,7 +273,7 @@ class Reads:
         # A peek cannot wait for a tick, so it judges deadlines by this member's estimate of the time.
         return (self.read_briefly if briefly else self.read)(query, QueryClock(self.time))
 
-    async def read_current(
+    async def read_current[T](
         self,
         query: Callable[[], T],
         timeout: float,
@@ -311,7 +308,7 @@ class Reads:
         left = timeout if deadline is None else deadline - self._loop.time()
         return await self.read_slowly(name, query, left)
 
-    async def read_slowly(self, name: str, query: Callable[[], T], timeout: float) -> T:
+    async def read_slowly[T](self, name: str, query: Callable[[], T], timeout: float) -> T:
         """Run a query that was interrupted. It needs no tick, because nothing in a database expires."""
         try:
             result = await self._slow.run(name, query, timeout)
@@ -321,7 +318,7 @@ class Reads:
         self._valid_until = None
         return result
 
-    def read_until(self, query: Callable[[], T], max_staleness: float) -> tuple[T, float]:
+    def read_until[T](self, query: Callable[[], T], max_staleness: float) -> tuple[T, float]:
         """Return the result of `read_briefly`, and the cluster time from which it would need a tick."""
         result = self.read_briefly(query, clock := QueryClock(self.machine.time))
         self._valid_until = min(clock.valid_until, self.machine.extensions.next_expiry)

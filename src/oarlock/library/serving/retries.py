@@ -110,7 +110,7 @@ class Retries:
             async with asyncio.timeout(timeout):
                 await self._runtime.until(lambda: race.is_abandoned() or self._is_applied(call))
             self._runtime.check_state()
-        except (TimeoutError, RequestError):
+        except TimeoutError, RequestError:
             return  # The retry reports it.
         if race.is_abandoned():
             return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from enum import Enum, auto
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from oarlock.errors import Busy, OutcomeUnknown
 from oarlock.library.builds.rules import may_repeat
@@ -12,8 +12,7 @@ from oarlock.library.changes import StateChange
 from oarlock.library.serving.replies import Reply, Ticket
 from oarlock.machine.values.calls import Call
 
-T = TypeVar("T")
-Attempt = Callable[[float], Awaitable[T]]
+type Attempt[T] = Callable[[float], Awaitable[T]]
 """Makes a request, given its timeout in seconds."""
 
 
@@ -76,7 +75,7 @@ class Routing(Protocol):
     def forward(self, ticket: Ticket) -> None:
         """Have a member with the build in force execute a command, at most once. Raises `Busy`."""
 
-    async def read(
+    async def read[T](
         self, here: Attempt[T], elsewhere: Attempt[T], timeout: float, is_brief: bool = False
     ) -> T:
         """Make a request without effects on this member or on another, and again if that choice changes.

@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from contextvars import copy_context
 from functools import partial
-from typing import TypeVar
 
 from oarlock.errors import Busy, RequestTimeout
 from oarlock.host.concurrency.threads import start_thread
@@ -23,8 +22,6 @@ from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.base import Pin, QueryInterrupted
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.versions import at_version
-
-T = TypeVar("T")
 
 THREADS_MAX = 4
 PENDING_MAX = 500
@@ -62,12 +59,12 @@ class SlowQueries:
         self._pending = self._looks = 0
         self._deadline = self._interrupted_at = float("-inf")
 
-    def attempt(self, query: Callable[[], T]) -> T:
+    def attempt[T](self, query: Callable[[], T]) -> T:
         """Run a query inside `MachineAdapter.read`. Raises `QueryInterrupted` if it is slow."""
         self._looks = 0
         return self._machine.backend.interruptibly(query, self._is_late)
 
-    def skip_attempt(self, query: Callable[..., T], **options: object) -> T:
+    def skip_attempt[T](self, query: Callable[..., T], **options: object) -> T:
         """Interrupt a query before it begins on the event loop, and run it anywhere else."""
         # A failover can bring many quick queries under suspicion, and those must not get `Busy`.
         if asyncio._get_running_loop() is self._loop and self._pending < PENDING_MAX / 2:
@@ -94,7 +91,7 @@ class SlowQueries:
             while self.has_interrupted:  # noqa: ASYNC110 (it ends with the next iteration)
                 await asyncio.sleep(0)
 
-    async def run(self, name: str, query: Callable[[], T], timeout: float) -> T:
+    async def run[T](self, name: str, query: Callable[[], T], timeout: float) -> T:
         """Run a query in a thread, until the timeout or until this call is cancelled."""
         if self._pending >= PENDING_MAX:
             raise Busy(f"{PENDING_MAX} slow queries are already pending: give them an index, or retry later")
@@ -108,7 +105,7 @@ class SlowQueries:
         finally:
             self._pending -= 1
 
-    async def _run_once(self, name: str, query: Callable[[], T]) -> T:
+    async def _run_once[T](self, name: str, query: Callable[[], T]) -> T:
         results: list[T] = []
         errors: list[BaseException] = []
         has_ended = asyncio.Event()

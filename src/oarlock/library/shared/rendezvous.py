@@ -92,7 +92,7 @@ def _try_to_connect(directory: Path) -> socket.socket | None:
             connection.setblocking(False)
             connection.connect(socket_path(directory))
             return connection
-    except (FileNotFoundError, ConnectionRefusedError, BlockingIOError):
+    except FileNotFoundError, ConnectionRefusedError, BlockingIOError:
         pass  # the process was killed or is exiting, or the backlog is full
     except BaseException:
         connection.close()

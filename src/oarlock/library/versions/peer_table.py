@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import operator
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -17,15 +17,13 @@ from oarlock.raft import NodeId
 from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.runtime import Runtime
 
-R = TypeVar("R", bound=msgspec.Struct)
-
 TICK_SECONDS = 0.1
 REPEAT_SECONDS = 1.0
 VALID_SECONDS = 5.0
 """How long the report of a connected member counts. Loading a large state can keep it silent for seconds."""
 
 
-class Column(Generic[R]):
+class Column[R: msgspec.Struct]:
     """The reports of one kind.
 
     Attributes:
@@ -93,7 +91,7 @@ class PeerTable:
         self.on_tick: list[Callable[[], None]] = []
         self._columns: list[Column[Any]] = []
 
-    def add_column(self, kind: type[R], receive: Callable[[NodeId, R], None]) -> Column[R]:
+    def add_column[R: msgspec.Struct](self, kind: type[R], receive: Callable[[NodeId, R], None]) -> Column[R]:
         """Return a new column. `receive` gets each report of a member, and usually calls `Column.store`."""
         subscribe(self.runtime, kind, receive)
         self._columns.append(column := Column[R](self.runtime))

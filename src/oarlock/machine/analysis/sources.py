@@ -192,7 +192,7 @@ def _factories_used(cls: Any, positional: int, keywords: Sequence[str]) -> list[
     try:
         fields = Record(cls, style).names
         given = inspect.signature(cls).bind_partial(*range(positional), **dict.fromkeys(keywords)).arguments
-    except (TypeError, ValueError, NameError):  # The class is no valid record, or the call does not fit.
+    except TypeError, ValueError, NameError:  # The class is no valid record, or the call does not fit.
         return []
     if not fields.issuperset(given):  # An alias may stand for any field.
         return []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from oarlock.machine.backends.entries import Effects, Executed
 from oarlock.machine.backends.keeper import Keeper
@@ -18,7 +18,6 @@ from oarlock.machine.ports import Capture, Command
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import Checkable, StateSums, SumKey
 
-T = TypeVar("T")
 Dispatch = Callable[[Sequence[Command], int], list[Any]]
 """Applies entries, like `Machine.apply`. An index of 0 leaves the applied index as it is."""
 Upgrades = Sequence[tuple[int, Callable[[], Any]]]
@@ -32,7 +31,7 @@ class QueryInterrupted(Exception):
 class Pin(Protocol):
     """Keeps one state of a database for one query, while commands continue."""
 
-    def read(self, query: Callable[[], T]) -> T:
+    def read[T](self, query: Callable[[], T]) -> T:
         """Run the query, in any thread. Raises `QueryInterrupted` after `stop`."""
 
     def stop(self) -> None:
@@ -48,7 +47,7 @@ class Draft(Protocol):
     is_finished: bool
     """Whether no further command may run in it."""
 
-    def prepare(self, function: Callable[[], T]) -> T:
+    def prepare[T](self, function: Callable[[], T]) -> T:
         """Call code of the application that runs no statement. It can be interrupted like a method."""
 
     def run(self, method: Callable[[], bytes], call: bytes = b"") -> Effects:
@@ -166,7 +165,7 @@ class Backend(ABC):
         """Pass entries to the dispatcher, and return their results."""
         return dispatch(commands, applied_index)
 
-    def transact(self, method: Callable[..., T], *arguments: Any) -> T:
+    def transact[T](self, method: Callable[..., T], *arguments: Any) -> T:
         """Call a command's method, and undo its changes if it raises."""
         raise NotImplementedError
 
@@ -181,11 +180,11 @@ class Backend(ABC):
     def check_storage(self) -> None:  # noqa: B027
         """Raise `DiskFailure` if this member's disk, and not the command, has caused a failure."""
 
-    def read(self, query: Callable[[], T]) -> T:
+    def read[T](self, query: Callable[[], T]) -> T:
         """Run a query."""
         return query()
 
-    def interruptibly(self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
+    def interruptibly[T](self, query: Callable[[], T], is_late: Callable[[], bool]) -> T:
         """Inside `read`, run a query, and ask `is_late` now and then whether to raise `QueryInterrupted`."""
         raise NotImplementedError
 

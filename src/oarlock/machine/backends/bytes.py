@@ -223,7 +223,7 @@ class BytesBackend(Backend):
     def _as_failure(self) -> Iterator[None]:
         try:
             yield
-        except (IncompatibleCode, TakesLong):
+        except IncompatibleCode, TakesLong:
             raise
         except Exception as error:
             # Never propagate `DiskFull`: the runtime would reapply the whole batch.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.errors import UsageError, invariant
 from oarlock.machine.analysis.contents import all_attributes
@@ -40,8 +40,6 @@ from oarlock.machine.snapshots.state_sums import (
 from oarlock.machine.snapshots.undo import resetting_changes
 from oarlock.machine.snapshots.writer import StateWriter
 from oarlock.machine.values.generics import GenericMachine
-
-T = TypeVar("T")
 
 _BUILT_IN_PACKAGES = ("oarlock.batteries.", "oarlock.library.")
 
@@ -133,7 +131,7 @@ class ObjectBackend(Backend):
         is_new = self._derived.is_new and not self._has_loaded
         return Since.MORE_DERIVED_SNAPSHOTS if is_new else Since.DERIVED_SNAPSHOTS
 
-    def read(self, query: Callable[[], T]) -> T:
+    def read[T](self, query: Callable[[], T]) -> T:
         self._queried = True
         return query() if self._has_pure_queries else self._query_changes.run(query)
 

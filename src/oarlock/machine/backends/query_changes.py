@@ -20,7 +20,7 @@ from inspect import getattr_static
 from itertools import islice
 from operator import is_
 from types import FunctionType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from oarlock.errors import UsageError
 from oarlock.machine.analysis.contents import Program, is_immutable
@@ -35,8 +35,6 @@ from oarlock.machine.parts import is_annotated, parts_by_path
 from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.settings import Changes
 from oarlock.machine.snapshots.state_sums import StateSums, SumKey, parse_key
-
-T = TypeVar("T")
 
 _CONTAINERS = (dict, list, set, deque)
 _ABSENT = object()
@@ -90,7 +88,7 @@ class QueryChanges:
         self._touched: set[tuple[str, str]] = set()
         """The path and the name of each attribute that commands use, and that a query has changed."""
 
-    def run(self, query: Callable[[], T]) -> T:
+    def run[T](self, query: Callable[[], T]) -> T:
         """Run a query. Raises `UsageError` if it has changed the state in a way that cannot be undone."""
         outlines = [*map(_outline, self._owners.values())]
         try:

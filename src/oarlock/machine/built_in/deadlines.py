@@ -27,14 +27,12 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from copy import copy
 from itertools import compress, repeat
 from operator import itemgetter, lt
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from oarlock.machine.built_in.cleanup import Cleanup, Container, release, running_cleanup
 from oarlock.machine.built_in.timeline import Bound, Run, Timed, Timeline
 from oarlock.machine.encoding.incremental import Rereadable
 
-K = TypeVar("K")
-V = TypeVar("V")
 Weigh = Callable[[Any, Any, float], int]
 """Returns the weight of a key, given the collection's dictionary, the key and its deadline."""
 GroupOf = Callable[[Any, Any], bytes]
@@ -89,7 +87,7 @@ class FrozenDeadlines(NamedTuple):
         """Yield the keys that have not expired with their deadlines, in the order in which they got a TTL."""
         return ((each[_KEY], each[_UNTIL]) for each in self.entries if each > self.bound)
 
-    def without_hidden(self, items: Iterable[tuple[K, V]]) -> Iterator[tuple[K, V]]:
+    def without_hidden[K, V](self, items: Iterable[tuple[K, V]]) -> Iterator[tuple[K, V]]:
         hidden = {each[_KEY] for each in self.entries if each < self.bound}
         return (item for item in items if item[0] not in hidden)
 
@@ -313,7 +311,7 @@ class Deadlines:
             self.on_removed(key)
 
 
-class Unexpired(MutableMapping[K, V]):
+class Unexpired[K, V](MutableMapping[K, V]):
     """A view of a collection's dictionary that behaves as if the hidden keys had been deleted."""
 
     def __init__(self, table: dict[K, V], deadlines: Deadlines) -> None:
@@ -365,17 +363,17 @@ class Unexpired(MutableMapping[K, V]):
         return dict, (self.copy(),)
 
 
-def whole(table: MutableMapping[K, V]) -> dict[K, V]:
+def whole[K, V](table: MutableMapping[K, V]) -> dict[K, V]:
     """Return a collection's dictionary with its hidden keys, given that dictionary or the view of it."""
     return table.table if type(table) is Unexpired else cast("dict[K, V]", table)
 
 
-def plain(table: MutableMapping[K, V]) -> dict[K, V]:
+def plain[K, V](table: MutableMapping[K, V]) -> dict[K, V]:
     """Return a collection's dictionary without its hidden keys, to read all of it quickly."""
     return table.copy() if type(table) is Unexpired else cast("dict[K, V]", table)
 
 
-def unexpired(table: MutableMapping[Any, Any], items: Iterable[tuple[K, V]]) -> Iterable[tuple[K, V]]:
+def unexpired[K, V](table: MutableMapping[Any, Any], items: Iterable[tuple[K, V]]) -> Iterable[tuple[K, V]]:
     """Omit the keys that are hidden now from a point-in-time view of the items of `whole(table)`."""
     if type(table) is not Unexpired:
         return items

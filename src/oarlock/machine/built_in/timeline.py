@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from oarlock.machine.built_in.sorting import sorted_in_steps
 
@@ -29,10 +29,7 @@ class Run(list[Timed]):
         """Update the summary for an entry that is gone."""
 
 
-R = TypeVar("R", bound=Run)
-
-
-class Timeline(Generic[R]):
+class Timeline[R: Run]:
     """A sorted list that is split into runs.
 
     A heap would give up its due entries only one by one, and would have to be rebuilt to drop obsolete ones.

@@ -87,14 +87,14 @@ class Codec:
         decode = decode or self.decode
         try:
             return decode(encoded)
-        except (MemoryError, RecursionError):
+        except MemoryError, RecursionError:
             raise
         except Exception as error:  # A validator can raise anything.
             if not self.has_code or was_interrupted(decode, encoded):
                 raise
             try:
                 value = self.rebuild(encoded, untyped=untyped)
-            except (MemoryError, RecursionError):
+            except MemoryError, RecursionError:
                 raise
             except Exception:
                 raise error from error.__cause__

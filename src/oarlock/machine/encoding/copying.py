@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from copy import copy, deepcopy
-from typing import TypeVar
 
 import msgspec
 
 from oarlock.machine.encoding.graph import attributes, reachable
 
-T = TypeVar("T")
 
-
-def deep_copy(value: T) -> T:
+def deep_copy[T](value: T) -> T:
     """Like `deepcopy`, which calls the constructor of a `Struct`, and so may change or reject its copy."""
     structs = [
         each

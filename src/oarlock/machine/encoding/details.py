@@ -239,7 +239,7 @@ def _own_attributes(found: Details, value: Any, ours: dict[str, Any], theirs: di
 def _is_storable(value: Any) -> bool:
     try:
         return repr(msgspec.msgpack.decode(msgspec.msgpack.encode(value))) == repr(value)
-    except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError):
+    except TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError:
         return False
 
 
@@ -335,7 +335,7 @@ def _in_zone(value: datetime, name: str, offset: float, fold: int) -> datetime:
     try:
         local = value.astimezone(timezone(timedelta(seconds=offset)))
         return local.replace(tzinfo=ZoneInfo(name), fold=fold)
-    except (LookupError, OSError, OverflowError):
+    except LookupError, OSError, OverflowError:
         raise ValueError(f"this host does not know the time zone {name!r:.60}: install tzdata") from None
 
 

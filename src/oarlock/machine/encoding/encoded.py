@@ -72,7 +72,7 @@ def decode_plain(encoded: bytes | Raw) -> Any:
     """Like `with_object_keys`, but much faster for a value without such keys."""
     try:
         return msgspec.msgpack.decode(encoded)
-    except (TypeError, msgspec.DecodeError):
+    except TypeError, msgspec.DecodeError:
         return with_object_keys(encoded)
 
 

@@ -129,7 +129,7 @@ class Exactness:
             return proof
         try:
             proof.details = check(value, proof)
-        except (_Unproven, RecursionError, KeyError, AttributeError):  # The last two: a field is missing.
+        except _Unproven, RecursionError, KeyError, AttributeError:  # The last two: a field is missing.
             return None
         return proof if len(set(map(id, proof.objects))) == len(proof.objects) else None
 
@@ -264,7 +264,7 @@ def _is_installed(zone: Any) -> bool:
     """Whether a time zone is the one that a reader finds under its name."""
     try:
         return type(zone) is ZoneInfo and bool(zone.key) and ZoneInfo(zone.key) is zone
-    except (LookupError, OSError, ValueError):
+    except LookupError, OSError, ValueError:
         return False
 
 

@@ -579,7 +579,7 @@ class Checksums:
             return
         try:
             data = memoryview(_encode(plain))[1 if len(plain) < 16 else 3 if len(plain) < 1 << 16 else 5 :]
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             data = memoryview(b"".join(map(_encode_any, plain)))
         self._streams[path, place] = crc32(data, self._streams.get((path, place), place))
 
@@ -598,7 +598,7 @@ def _columns_of_records(records: list[Any]) -> dict[str, list[Any]]:
 def _encode_any(plain: Any) -> bytes:
     try:
         return _encode(plain)
-    except (OverflowError, ValueError):  # a huge integer, or a lone surrogate
+    except OverflowError, ValueError:  # a huge integer, or a lone surrogate
         return _encode(hex(plain) if type(plain) is int else ascii(plain))
 
 

@@ -234,7 +234,7 @@ class Reader:
         rejection = None
         try:
             model = pydantic_models.validate(tree.cls, *inputs)
-        except (MemoryError, RecursionError):
+        except MemoryError, RecursionError:
             raise
         except Exception as error:
             model, rejection = pydantic_models.construct(tree.cls, plain, built, read), error
@@ -342,7 +342,7 @@ def _read_bare(place: Place, plain: Any) -> list[Any]:
     for tree in place.trees:
         try:
             found.append(Reader(verbatim=True, model=place.model, bare=True).read(tree, encode_value(plain)))
-        except (Incomplete, RecursionError):  # These say nothing against the type.
+        except Incomplete, RecursionError:  # These say nothing against the type.
             found.append(plain)
         except _UNREADABLE:
             pass

@@ -290,7 +290,7 @@ def _storable_fields(tree: Tree, value: Any) -> dict[str, Any]:
 def is_encodable(value: Any) -> bool:
     try:
         encode_value(list(value) if isinstance(value, deque) else value)
-    except (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError):
+    except TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError:
         return False
     return True
 

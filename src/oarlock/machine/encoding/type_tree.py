@@ -219,7 +219,7 @@ def _build_record(annotation: Any, style: Style, records: dict[Any, Tree]) -> Tr
     if key not in records:
         try:
             record = Record(annotation, style)
-        except (TypeError, NameError, KeyError):
+        except TypeError, NameError, KeyError:
             return Tree(annotation, Kind.LEAF)
         tree = records[key] = Tree(annotation, Kind.RECORD, record.cls)
         tree.record = record

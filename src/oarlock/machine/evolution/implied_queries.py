@@ -7,18 +7,16 @@ later release of Oarlock has, an upgrade of Oarlock would look like an edit of t
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
 from oarlock.machine.evolution.nodes import ClassSchema, Types
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 _MARK = "__oarlock_follows_items__"
 
 
-def follows_items(values: F) -> F:
+def follows_items[F: Callable[..., Any]](values: F) -> F:
     """Mark a query `values` that returns the second halves of the pairs from the query `items`."""
     setattr(values, _MARK, True)
     return values

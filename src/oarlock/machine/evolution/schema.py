@@ -499,7 +499,7 @@ def _model_fields(model: Any) -> list[types.Field]:
         if not field.metadata and not model.__pydantic_decorators__.field_serializers:
             try:
                 kind = types.type_info(field.annotation)
-            except (TypeError, NameError, RecursionError):
+            except TypeError, NameError, RecursionError:
                 pass  # only Pydantic knows this type
         fields.append(
             types.Field(name, name, kind, field.is_required(), field.default, field.default_factory)

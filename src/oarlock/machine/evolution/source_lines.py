@@ -35,5 +35,5 @@ def _assigned(value: ast.expr | None) -> str:
 def _definition(owner: Any) -> ast.stmt | None:
     try:
         return ast.parse(textwrap.dedent(inspect.getsource(owner))).body[0]
-    except (OSError, TypeError, SyntaxError, IndexError):  # It has no source, as in an interactive session.
+    except OSError, TypeError, SyntaxError, IndexError:  # It has no source, as in an interactive session.
         return None

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Generator, Iterable, Iterator
 from itertools import chain, islice
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from oarlock.machine.encoding.graph import LEAF, MAP, OBJECT, fields_by_name, layout, read_all
 from oarlock.machine.encoding.incremental import CopyOnWriteMachine
 
-T = TypeVar("T")
-Stepwise = Generator[None, None, T]
+type Stepwise[T] = Generator[None, None, T]
 """Work that yields between its steps. The state must not change until it returns."""
 
 _BYTES_PER_VALUE = 512
@@ -32,7 +31,7 @@ class Indivisible(Exception):
     """Slices cannot show that a state would be restored as it is, so it has to be captured in one piece."""
 
 
-def finish(steps: Stepwise[T]) -> T:
+def finish[T](steps: Stepwise[T]) -> T:
     """Run all steps at once."""
     try:
         while True:

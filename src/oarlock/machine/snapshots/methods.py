@@ -407,7 +407,7 @@ def _method(machine: StateMachine, name: str, parameters: int) -> Callable[..., 
         raise UsageError(f"{label} cannot be async, because the state must not change while it runs")
     try:
         signature_of(method).bind(*[None] * parameters)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         wanted = "no argument" if parameters == 0 else "one argument, the state,"
         raise UsageError(f"{label} must take {wanted} in addition to self") from None
     return typing.cast("Callable[..., Any]", method)

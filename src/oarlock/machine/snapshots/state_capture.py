@@ -5,7 +5,7 @@ from __future__ import annotations
 import typing
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextvars import copy_context
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -17,8 +17,6 @@ from oarlock.machine.encoding.scalar_classes import Scalars
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.snapshots.sliced_state import SlicedState
 from oarlock.machine.snapshots.state_sums import LOSSY, StateSums
-
-T = TypeVar("T")
 
 CHUNK_BYTES = 1 << 20
 CapturedState = bytes | SlicedState | FrozenState
@@ -145,7 +143,7 @@ class StateCapture:
             if isinstance(piece, CapturedPart):
                 piece.reading.clear()
 
-    def _in_context(self, steps: Iterator[T]) -> Iterator[T]:
+    def _in_context[T](self, steps: Iterator[T]) -> Iterator[T]:
         """Run steps in the context of the capture, because decoding calls the application's validators."""
         while True:
             try:

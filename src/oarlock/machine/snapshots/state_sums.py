@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from oarlock.machine.encoding.graph import ORDER, Checksums
-
-K = TypeVar("K")
 
 StateSums = dict[str, int]
 """The checksums of a state, as they are stored and sent. `parse_sums` prepares them for a comparison.
@@ -108,7 +106,7 @@ def columns_of(machine: Any, initial: Mapping[str, int], values_max: int) -> dic
     return sums | {name + INITIAL: 1 for name in map(attribute_of, sums) if name and name not in changed}
 
 
-def comparable(stated: Mapping[K, ParsedSums], *, ordered: bool) -> dict[K, ParsedSums]:
+def comparable[K](stated: Mapping[K, ParsedSums], *, ordered: bool) -> dict[K, ParsedSums]:
     """Reduce several sets of checksums to those in which a difference means that the states differ.
 
     Args:

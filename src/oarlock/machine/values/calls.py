@@ -334,7 +334,7 @@ class MethodSignature:
             return None
         try:
             return [*map(operator.call, self._decoders, call.arguments)]
-        except (msgspec.DecodeError, ValueError):  # `_decoded` describes the error.
+        except msgspec.DecodeError, ValueError:  # `_decoded` describes the error.
             return None
 
     def _decoded(self, call: Call, decode: Callable[[Gate, msgspec.Raw], Any]) -> list[Any]:

@@ -459,7 +459,7 @@ def _has_factory(value: Any) -> bool:
 def _is_equal(given: Any, received: Any) -> bool:
     try:
         return bool(given == received)
-    except (TypeError, ValueError):  # Arrays compare element by element.
+    except TypeError, ValueError:  # Arrays compare element by element.
         return False
 
 

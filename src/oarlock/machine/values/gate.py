@@ -263,7 +263,7 @@ class Gate:
     ) -> Any:
         try:
             return self._decode(decode, encoded, untyped=untyped)
-        except (MemoryError, RecursionError):
+        except MemoryError, RecursionError:
             raise
         except Exception as error:
             if has_tags and self._boundary is Boundary.RESULT:  # Without its tags, it might pass unnoticed.

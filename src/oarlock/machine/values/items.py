@@ -104,7 +104,7 @@ def _copy(gate: Gate, value: Any) -> Any:
     except Unnamed:
         # That depends on what this process has imported, so the command must not. The snapshot reports it.
         return deep_copy(value)
-    except (MemoryError, RecursionError):
+    except MemoryError, RecursionError:
         raise
     except Exception:
         # A validator may read the clock, so its verdict must not decide what a command does in a replay.
@@ -117,7 +117,7 @@ def _is_deep(gate: Gate, value: Any) -> bool:
     """Whether the gate might overflow the stack, which it would do on some members only."""
     try:
         return is_too_deep(msgspec.Raw(encode_value(gate.codec.tagged(value, tags=False))), _DEPTH_MAX)
-    except (TypeError, ValueError, OverflowError):  # The gate says what cannot be stored.
+    except TypeError, ValueError, OverflowError:  # The gate says what cannot be stored.
         return False
 
 

@@ -165,7 +165,7 @@ class Results:
                 return None
         except Mismatched:
             return None  # The caller reports it, unless its own annotation accepts the result.
-        except (Rejected, MemoryError):
+        except Rejected, MemoryError:
             raise
         except Exception:
             self._check_fields(result)

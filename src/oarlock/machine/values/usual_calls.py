@@ -15,15 +15,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from types import GenericAlias
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.encoding.pydantic_models import encode_value, from_fields
 from oarlock.machine.levels import Since
 from oarlock.machine.values.model_calls import ModelCalls
 
-T = TypeVar("T")
-_Known = tuple[T, slice, bytes, Callable[[bytes], tuple[Any, ...]], ModelCalls | None]
+type _Known[T] = tuple[T, slice, bytes, Callable[[bytes], tuple[Any, ...]], ModelCalls | None]
 """A form's target, where its arguments are, the bytes after them, and the two ways to decode them."""
 
 _NAME_BYTES_MAX, _ARGUMENTS_MAX = 31, 15
@@ -60,7 +59,7 @@ class CallForm(NamedTuple):
     """Decodes the calls of this form with their details."""
 
 
-class UsualCalls(Generic[T]):
+class UsualCalls[T]:
     """The usual calls of some methods, each with a target that the caller chooses."""
 
     def __init__(self) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -19,8 +19,6 @@ from oarlock.ready.wording import counted
 from oarlock.runtime.status import MemberStatus, ReadyStatus, Status
 from oarlock.web.live import TEXT_MAX, Live
 from oarlock.web.polling import Polling
-
-Answer = TypeVar("Answer")
 
 _FINDINGS_MAX = 5
 """Limit on the dictionaries, counters and sets that are named below the headline."""
@@ -42,7 +40,7 @@ class _LinkFetch:
         self._urls: dict[str, str] = {}
         """The URL at which each member has answered, by its ID."""
 
-    async def __call__(self, url: str, kind: type[Answer]) -> Answer | str:
+    async def __call__[Answer](self, url: str, kind: type[Answer]) -> Answer | str:
         base, _, page = url.rpartition("/")
         if (link := self._links.by_url.get(base)) is None:
             return "not connected yet"

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from oarlock.errors import OarlockError, UsageError
 from oarlock.library.methods import Methods
@@ -26,8 +26,6 @@ from oarlock.ready.dashboard.history import History
 from oarlock.ready.dashboard.links import Link, Links, Unreachable
 from oarlock.ready.inspection import lacks_query
 from oarlock.ready.stuck_queues import RANKS, Reason, explain
-
-R = TypeVar("R")
 
 PERIOD = 2.0
 """Seconds between two readings."""
@@ -121,7 +119,7 @@ class Reader:
             )
         return self._link
 
-    async def query(self, link: Link, staleness: float, method: Callable[..., R], *arguments: Any) -> R:
+    async def query[R](self, link: Link, staleness: float, method: Callable[..., R], *arguments: Any) -> R:
         """Run a query of `Structures` or `LockTable` on a member. Infinite staleness needs no quorum."""
         prefix = LOCKS if method is LockTable.held else ""
         call = encode_query(self._methods.machines[prefix], method, arguments, {}, prefix=prefix)

@@ -90,7 +90,7 @@ def decode_metadata(fields: Sequence[tuple[bytes, bytes]]) -> list[tuple[str, st
         for part in value.split(b","):  # a proxy may have joined the values of a repeated header
             try:
                 raw = base64.b64decode(part.strip() + b"=" * (-len(part.strip()) % 4), validate=True)
-            except (binascii.Error, ValueError):
+            except binascii.Error, ValueError:
                 continue
             metadata.append((name.decode("latin-1"), raw))
     return metadata

@@ -216,7 +216,7 @@ class _ServerProtocol(HttpProtocol):
             sock.setsockopt(socket.IPPROTO_TCP, idle_option, idle)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
-        except (OSError, AttributeError):
+        except OSError, AttributeError:
             pass  # not supported on every system, nor on Unix sockets
 
     def tick(self, now: float) -> None:

@@ -6,17 +6,15 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
 from oarlock.rpc.grpc import Call, RpcError, StatusCode, UnaryHandler
 from oarlock.server.api.errors import MALFORMED, Status, not_encoded, status_of
 
-Request = TypeVar("Request", bound=Message)
 
-
-def parsed(kind: type[Request], message: bytes) -> Request:
+def parsed[Request: Message](kind: type[Request], message: bytes) -> Request:
     """Decode the request in `message`. Raises `RpcError` if it is malformed."""
     try:
         return kind.FromString(message)

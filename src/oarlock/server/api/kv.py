@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import DecodeError
 
@@ -44,8 +44,6 @@ from oarlock.server.kv.results import DeleteResult, PutResult, RangeResult, TxnR
 _RangeRequest = rpc_pb2.RangeRequest.FromString
 _READS = {rpc_pb2.RangeRequest}
 """The operation types of a read-only transaction. As in etcd, a nested transaction counts as a write."""
-Request = TypeVar("Request")
-Result = TypeVar("Result", RangeResult, TxnResult)
 
 DECODED_BYTES = 64 << 10
 """Requests up to this size are kept in decoded form until they are applied.
@@ -182,7 +180,7 @@ class KvService(Service):
         )
         self._scheduler.take(call, read)
 
-    def _read(
+    def _read[Request, Result: (RangeResult, TxnResult)](
         self,
         call: Call,
         request: Request,

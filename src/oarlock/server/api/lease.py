@@ -13,7 +13,7 @@ import random
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from google.protobuf.message import DecodeError, Message
@@ -69,7 +69,6 @@ election usually finishes within the timeout.
 """
 
 _KeepAliveRequest = rpc_pb2.LeaseKeepAliveRequest.FromString
-Result = TypeVar("Result")
 OnRenewed = Callable[[int, int, LeaseResult | BaseException], None]
 """The callback for a renewal.
 
@@ -189,7 +188,7 @@ class LeaseService(Service):
         await self._replica.barrier(self._limits.timeout)
         return self._headers.encode(self._store.revision) + await self._in_thread(call, _encode_all)
 
-    async def _in_thread(self, call: Call, read: Callable[[Leases], Result]) -> Result:
+    async def _in_thread[Result](self, call: Call, read: Callable[[Leases], Result]) -> Result:
         """Run `read` in a worker thread, for reads whose cost grows with the number of leases or keys."""
         return await self._worker.run(call, lambda: self._store.leases_in_thread(read))
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from google.protobuf.message import Message
@@ -46,8 +46,6 @@ from oarlock.server.kv import Compacted
 SESSION_SECONDS = 60
 """TTL of the lease that is granted when a lock request names no lease, as in etcd."""
 
-Result = TypeVar("Result")
-Response = TypeVar("Response", bound=Message)
 
 _Compare = rpc_pb2.Compare
 _Range = rpc_pb2.RangeRequest
@@ -231,7 +229,7 @@ def single(answer: Callable[[ServerStream, bytes], Awaitable[bytes]]) -> StreamH
     return serve
 
 
-async def while_served(call: ServerStream, work: Coroutine[Any, Any, Result]) -> Result:
+async def while_served[Result](call: ServerStream, work: Coroutine[Any, Any, Result]) -> Result:
     """Return the result of `work`. Raises `RpcError` (UNAVAILABLE) if the server shuts down first."""
     working, leaving = asyncio.ensure_future(work), asyncio.ensure_future(call.wait_closed())
     try:
@@ -282,7 +280,7 @@ class _InProcessCall:
             self.answer.set_exception(RpcError(code, message))
 
 
-async def _call(
+async def _call[Response: Message](
     outer: ServerCall, handler: UnaryHandler, request: Message, response: type[Response]
 ) -> Response:
     """Call another service's `handler`, and return its response. Raises `RpcError`."""

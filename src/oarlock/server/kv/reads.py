@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import wraps
 from pathlib import Path
-from typing import Concatenate, ParamSpec, TypeVar
+from typing import Concatenate
 
 import lmdb
 from msgspec.structs import replace
@@ -45,11 +45,10 @@ PIECE_BYTES = 256 << 10
 PIECE_PAIRS = 1_000
 """Maximum key-value pairs that `load_lazily` yields at a time, which takes about a millisecond."""
 
-Result = TypeVar("Result")
-P = ParamSpec("P")
 
-
-def _reports_damage(read: Callable[Concatenate[StoreReader, P], Result]) -> Callable[..., Result]:
+def _reports_damage[**P, Result](
+    read: Callable[Concatenate[StoreReader, P], Result],
+) -> Callable[..., Result]:
     """Decorate a read method to call `on_damage` when it detects corruption."""
 
     @wraps(read)
@@ -237,7 +236,7 @@ class StoreReader(MappedFile):
         """The current leases. Use the result immediately, and do not keep it."""
         return Leases(self._current_view().txn, self._tables)
 
-    def leases_in_thread(self, read: Callable[[Leases], Result]) -> Result:
+    def leases_in_thread[Result](self, read: Callable[[Leases], Result]) -> Result:
         """Call `read` on the current leases. Use this method for slow reads in a worker thread."""
         with self._view_in_thread() as (index, _, _):
             return read(Leases(index.txn, self._tables))

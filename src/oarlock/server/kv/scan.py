@@ -277,9 +277,7 @@ class Index:
         """The number of keys that one scan may visit, given the caller's limit (0: none) and `left`."""
         return min(at_most or _UNLIMITED, _UNLIMITED if self.left is None else self.left)
 
-    def _newest(
-        self, start: bytes, range_end: bytes, at_most: int
-    ) -> Generator[tuple[bytes, bytes], None, None]:
+    def _newest(self, start: bytes, range_end: bytes, at_most: int) -> Generator[tuple[bytes, bytes]]:
         """Yield the stored key and newest index entry of every key in the range, including deleted keys.
 
         The index stores long keys in shortened form, so long keys with the same prefix may be out of order.

@@ -115,7 +115,7 @@ def load(path: Path) -> Failure:
     try:
         text = decode_text(data, str(path))
         failure = msgspec.json.decode(text, type=_Header)
-    except (msgspec.DecodeError, UsageError):
+    except msgspec.DecodeError, UsageError:
         raise FailureFileError(
             f"{path}: not a failure of the simulator (JSON with the field oarlock_failure)"
         ) from None

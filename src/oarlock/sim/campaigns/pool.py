@@ -125,7 +125,7 @@ class _Worker:
             except TimeoutError:
                 process.kill()
             return f"the run hangs: still running after {seconds:g} s of real time"
-        except (ConnectionError, ValueError):
+        except ConnectionError, ValueError:
             answer = b""  # the worker died before reading its input, or its output exceeded the limit
         if answer.endswith(b"\n"):
             return answer

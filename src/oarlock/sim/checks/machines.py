@@ -306,7 +306,7 @@ def describe(data: bytes) -> str:
         arguments = ", ".join(repr(msgspec.msgpack.decode(argument)) for argument in call.arguments)
         session = f" of session {call.session}, serial {call.serial}" if call.serial else ""
         return _short(f"{call.name}({arguments}){session}")
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         pass
     from google.protobuf.message import Message  # imported lazily: `storm` does not need protobuf
 

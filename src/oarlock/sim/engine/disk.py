@@ -22,15 +22,13 @@ import os
 import random
 from collections.abc import Callable
 from pathlib import Path
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
 from oarlock.sim.engine.loop import ProcessKilled, ProcessLoop
 from oarlock.sim.plan import DiskQuality
 from oarlock.storage.memory_files import MemoryFiles
-
-T = TypeVar("T")
 
 _WRITES = frozenset({"pwrite", "preallocate", "create", "make_dir", "lock"})
 _OPERATIONS = 12
@@ -217,7 +215,7 @@ class Mount:
         self._disk.before(operation, path)
 
 
-class DiskWorker(Generic[T]):
+class DiskWorker[T]:
     """Runs a simulated process's writes to its disk, which take virtual time.
 
     Writes that are submitted while another write is in flight are queued, and then executed as a batch. Real

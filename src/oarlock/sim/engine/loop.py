@@ -24,13 +24,10 @@ from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator
 from functools import partial
-from typing import Any, TypeVar, TypeVarTuple, Unpack, cast
+from typing import Any, Unpack, cast
 
 from oarlock.errors import invariant
 from oarlock.sim.engine.world import ScheduledCallback, World
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 _CLOSINGS_MAX = 20
 
@@ -42,7 +39,7 @@ class ProcessKilled(BaseException):
     """
 
 
-class _Task(asyncio.Task[T]):
+class _Task[T](asyncio.Task[T]):
     """A task that hashes to its serial number, for deterministic set order."""
 
     def __init__(self, coro: Any, *, loop: ProcessLoop, number: int, **options: Any) -> None:
@@ -53,7 +50,7 @@ class _Task(asyncio.Task[T]):
         return self.number
 
 
-class _Future(asyncio.Future[T]):
+class _Future[T](asyncio.Future[T]):
     """A future that hashes to its serial number, for deterministic set order."""
 
     def __init__(self, *, loop: ProcessLoop, number: int) -> None:
@@ -244,7 +241,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         local = self._base_local + (self.world.now - self._base_world) * self._rate
         return max(local, self._floor)
 
-    def call_soon(
+    def call_soon[*Ts](
         self, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Any = None
     ) -> asyncio.Handle:
         handle = _Handle(callback, args, self, context)
@@ -254,12 +251,12 @@ class ProcessLoop(asyncio.AbstractEventLoop):
 
     call_soon_threadsafe = call_soon
 
-    def call_later(
+    def call_later[*Ts](
         self, delay: float, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Any = None
     ) -> asyncio.TimerHandle:
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
-    def call_at(
+    def call_at[*Ts](
         self, when: float, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Any = None
     ) -> asyncio.TimerHandle:
         timer = _Timer(when, callback, args, self, context)
@@ -287,7 +284,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         self._number += 1
         return _Future(loop=self, number=self._number)
 
-    def create_task(
+    def create_task[T](
         self, coro: Generator[Any, None, T] | Coroutine[Any, Any, T], **options: Any
     ) -> asyncio.Task[T]:
         self._number += 1
@@ -299,7 +296,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             self._tasks_max = 64 + 2 * len(self._tasks)
         return task
 
-    def run_in_executor(
+    def run_in_executor[*Ts, T](
         self, executor: Any, func: Callable[[Unpack[Ts]], T], *args: *Ts
     ) -> asyncio.Future[T]:
         future: asyncio.Future[T] = self.create_future()

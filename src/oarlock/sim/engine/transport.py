@@ -257,7 +257,7 @@ class SimTransport(BaseTransport[str]):
 
     async def fetch_snapshot(
         self, group: int, source: NodeId, index: int, offset: int
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         host = self._host_of(source)
         if not host:
             raise ConnectionError(f"member {source:x} has no known address")

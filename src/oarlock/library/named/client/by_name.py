@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from oarlock.library.durations import Duration
 from oarlock.library.named.client.channel_handles import NamedChannel
@@ -17,14 +17,12 @@ from oarlock.library.named.state.kinds import (
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
 
-V = TypeVar("V")
-
 
 class ByName(Requests[Structures]):
     """The calls of a `Cluster` for named structures."""
 
     @overload
-    def dict(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedDict[V]: ...
+    def dict[V](self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedDict[V]: ...
 
     @overload
     def dict(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedDict[Any]: ...
@@ -34,7 +32,7 @@ class ByName(Requests[Structures]):
         return NamedDict(self, name, type, retired)
 
     @overload
-    def queue(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedQueue[V]: ...
+    def queue[V](self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedQueue[V]: ...
 
     @overload
     def queue(self, name: str, type: object = ..., *, retired: Collection[str] = ()) -> NamedQueue[Any]: ...
@@ -44,7 +42,7 @@ class ByName(Requests[Structures]):
         return NamedQueue(self, name, type, retired)
 
     @overload
-    def channel(self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedChannel[V]: ...
+    def channel[V](self, name: str, type: type[V], *, retired: Collection[str] = ()) -> NamedChannel[V]: ...
 
     @overload
     def channel(
@@ -55,7 +53,7 @@ class ByName(Requests[Structures]):
         """Return the channel with this name, for messages of a `type`. For `retired`, see `dict`."""
         return NamedChannel(self, name, type, retired)
 
-    async def consumer(
+    async def consumer[V](
         self, *sources: Source[V], prefetch: int = 1, ttl: Duration = 30.0, attempts: int | None = 5
     ) -> Consumer[V]:
         """Open a consumer of some queues and channels. Its subscriptions exist when this call returns.

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 from oarlock.library.named.client.handles import Either, Handle
 from oarlock.library.named.state.structures import Structures
 
-V = TypeVar("V")
 
-
-class ChannelCalls(Handle, Generic[V]):
+class ChannelCalls[V](Handle):
     """A name to which consumers subscribe. A structure may have the same one."""
 
     _kind = "channel"
@@ -26,5 +22,5 @@ class ChannelCalls(Handle, Generic[V]):
         return message
 
 
-class NamedChannel(ChannelCalls[V]):
+class NamedChannel[V](ChannelCalls[V]):
     """A channel for broadcasts, returned by `Cluster.channel`."""

@@ -25,7 +25,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Any, Generic, NoReturn, Self, TypeVar, cast
+from typing import Any, NoReturn, Self, cast
 
 import msgspec
 
@@ -62,8 +62,6 @@ from oarlock.library.recipes.watch import OUTAGE, pause_after
 from oarlock.library.requests import Requests
 from oarlock.machine.clock import SECONDS_MAX
 
-V = TypeVar("V")
-
 _log = logging.getLogger("oarlock.library")
 
 PREFETCH_MAX = 10_000
@@ -92,7 +90,7 @@ class _Gap(msgspec.Struct, frozen=True):
     channel: str
 
 
-class ConsumerCalls(Generic[V]):
+class ConsumerCalls[V]:
     """The calls of a consumer. Only one `take` can run at a time; any thread may make the other calls."""
 
     _spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]] = staticmethod(hold)
@@ -687,7 +685,7 @@ async def _keep(find: Callable[[], ConsumerCalls[Any] | None], overdue: asyncio.
         raise
 
 
-class Consumer(ConsumerCalls[V]):
+class Consumer[V](ConsumerCalls[V]):
     """Takes jobs from queues and messages from channels, under one lease. See `Cluster.consumer`."""
 
     async def take(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 import msgspec
 
@@ -13,18 +13,16 @@ from oarlock.library.named.state.job_messages import Taken
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
 
-V_co = TypeVar("V_co", covariant=True)
 
-
-class Source(Protocol[V_co]):
+class Source[V](Protocol):
     """A queue or a channel."""
 
     name: str
 
-    def _item(self, stored: bytes) -> V_co: ...
+    def _item(self, stored: bytes) -> V: ...
 
 
-class Delivery(Generic[V_co]):
+class Delivery[V]:
     """A job or a message that a consumer has received.
 
     Attributes:
@@ -35,7 +33,7 @@ class Delivery(Generic[V_co]):
     """
 
     def __init__(
-        self, source: Source[V_co], item: Any, taken: Taken | None = None, holder: Holder | None = None
+        self, source: Source[V], item: Any, taken: Taken | None = None, holder: Holder | None = None
     ) -> None:
         """Called by `Consumer`."""
         self.source, self._item, self._holder = source, item, holder
@@ -47,9 +45,9 @@ class Delivery(Generic[V_co]):
         return f"<delivery of job {self.id} from {self.source!r}>" if self.id else f"<from {self.source!r}>"
 
     @property
-    def item(self) -> V_co:
+    def item(self) -> V:
         """The item or the message."""
-        return cast("V_co", self._item)
+        return cast("V", self._item)
 
     def check(self) -> None:
         """Raise `LockLost` if the job was settled, or its lease may have ended.

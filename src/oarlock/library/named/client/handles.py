@@ -18,12 +18,8 @@ from typing import (
     Any,
     ClassVar,
     Concatenate,
-    Generic,
     NamedTuple,
-    ParamSpec,
     Self,
-    TypeVar,
-    TypeVarTuple,
     cast,
     overload,
 )
@@ -36,11 +32,6 @@ from oarlock.library.named.state.structures import Structures, check_keys
 from oarlock.library.recipes.watch import QueryWatch
 from oarlock.library.requests import Requests
 from oarlock.machine.values.results import UnreadableResult
-
-Arguments = TypeVarTuple("Arguments")
-P = ParamSpec("P")
-R = TypeVar("R")
-V = TypeVar("V")
 
 
 class CommonMethods(NamedTuple):
@@ -74,11 +65,11 @@ def as_list(items: Iterable[str]) -> list[str]:
 class Blocking:
     """Base class of the handles whose calls block."""
 
-    def _block(self, call: Callable[[], Awaitable[R]]) -> R:
+    def _block[R](self, call: Callable[[], Awaitable[R]]) -> R:
         raise NotImplementedError
 
 
-class Either(Generic[P, R]):
+class Either[**P, R]:
     """A coroutine method that blocks if its object is `Blocking`."""
 
     def __init__(self, method: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]]) -> None:
@@ -99,7 +90,7 @@ class Either(Generic[P, R]):
         return MethodType(self._blocking if isinstance(handle, Blocking) else self._method, handle)
 
 
-class EitherIterator(Generic[P, R]):
+class EitherIterator[**P, R]:
     """An asynchronous generator of pages, whose items a caller gets with `async for`, or with `for`."""
 
     def __init__(self, method: Callable[Concatenate[Any, P], AsyncIterator[list[R]]]) -> None:
@@ -196,13 +187,17 @@ class Named(Handle):
     def _linearizable(self) -> Self:
         return self._with(self._requests._with(self._requests.machine, ""))
 
-    def _submit(self, command: Callable[[Structures, str, *Arguments], R], *args: *Arguments) -> Awaitable[R]:
+    def _submit[*Arguments, R](
+        self, command: Callable[[Structures, str, *Arguments], R], *args: *Arguments
+    ) -> Awaitable[R]:
         return self._requests.submit(command, self.name, *args)
 
-    def _query(self, query: Callable[[Structures, str, *Arguments], R], *args: *Arguments) -> Awaitable[R]:
+    def _query[*Arguments, R](
+        self, query: Callable[[Structures, str, *Arguments], R], *args: *Arguments
+    ) -> Awaitable[R]:
         return self._requests.query(query, self.name, *args)
 
-    async def _pages(
+    async def _pages[R](
         self, query: Callable[[Structures, str, str, str], tuple[R, str | None]], prefix: str
     ) -> AsyncIterator[R]:
         first: str | None = ""
@@ -210,7 +205,7 @@ class Named(Handle):
             page, first = await self._query(query, first, prefix)
             yield page
 
-    def _watch(
+    def _watch[*Arguments, R](
         self,
         query: Callable[[Structures, str, *Arguments], R],
         *args: *Arguments,
@@ -245,7 +240,7 @@ class KeyCalls(Named):
         return keys
 
 
-class DictCalls(KeyCalls, Generic[V]):
+class DictCalls[V](KeyCalls):
     """The calls of `oarlock.batteries.Dict`, with strings as keys."""
 
     _kind = "dict"
@@ -453,7 +448,7 @@ class SetCalls(Named):
         return await self._query(Structures.set_copy)
 
 
-class NamedDict(DictCalls[V]):
+class NamedDict[V](DictCalls[V]):
     """A replicated dictionary, returned by `Cluster.dict`."""
 
     def watch(self, key: str) -> QueryWatch[V | None]:

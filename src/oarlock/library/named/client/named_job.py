@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -20,8 +20,6 @@ from oarlock.library.recipes.lease import Handle
 from oarlock.library.recipes.verdicts import Verdict
 from oarlock.library.requests import Requests
 from oarlock.machine.values.results import UnreadableResult
-
-V = TypeVar("V")
 
 
 def report_of(queue: str, token: int, job: int, verdict: Verdict) -> Report:
@@ -74,7 +72,7 @@ class _Acknowledgement(enum.Enum):
     APPLIED = enum.auto()
 
 
-class NamedJob(Job[V]):
+class NamedJob[V](Job[V]):
     """A job of a named queue."""
 
     _source: NamedSource

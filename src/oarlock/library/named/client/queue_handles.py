@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Iterable
-from typing import Generic, TypeVar, get_args
+from typing import get_args
 
 from oarlock.errors import UsageError
 from oarlock.library.durations import Duration, in_seconds
@@ -17,12 +17,10 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.watch import QueryWatch
 
-V = TypeVar("V")
-
 _log = logging.getLogger("oarlock.library")
 
 
-class QueueCalls(Named, Generic[V]):
+class QueueCalls[V](Named):
     """The calls of `oarlock.batteries.PriorityQueue`. Workers use `take`."""
 
     _kind = "queue"
@@ -153,7 +151,7 @@ class QueueCalls(Named, Generic[V]):
         return NamedJob(requests, ttl, timeout, attempts, retry_delay, time_limit, self._source)
 
 
-class NamedQueue(QueueCalls[V]):
+class NamedQueue[V](QueueCalls[V]):
     """A replicated work queue, returned by `Cluster.queue`."""
 
     def take(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Generic, TypeVar
 
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.named.client.channel_handles import ChannelCalls
@@ -11,10 +10,8 @@ from oarlock.library.named.client.queue_handles import QueueCalls
 from oarlock.library.named.client.step_handles import Plan, Step, Steps
 from oarlock.library.named.state.structures import Structures
 
-V = TypeVar("V")
 
-
-class QueueSteps(Steps[QueueCalls[V]]):
+class QueueSteps[V](Steps[QueueCalls[V]]):
     """The steps on a queue."""
 
     def put(self, item: V, *, delay: Duration = 0.0, priority: int = 0, key: str | None = None) -> Step[int]:
@@ -32,7 +29,7 @@ class QueueSteps(Steps[QueueCalls[V]]):
         return self._add(Structures.queue_add_all, encoded, listed, priority, in_seconds(delay))
 
 
-class ChannelSteps(Generic[V]):
+class ChannelSteps[V]:
     """The steps on a channel."""
 
     def __init__(self, plan: Plan, channel: ChannelCalls[V]) -> None:

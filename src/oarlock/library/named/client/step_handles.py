@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from operator import eq
-from typing import Any, Generic, Protocol, TypeVar, TypeVarTuple
+from typing import Any, Protocol
 
 import msgspec
 
@@ -28,27 +28,20 @@ from oarlock.machine.encoding.copying import deep_copy
 from oarlock.machine.values.calls import MethodSignature, spec_of
 from oarlock.machine.values.results import UnreadableResult
 
-Arguments = TypeVarTuple("Arguments")
-H = TypeVar("H", bound=Named)
-K = TypeVar("K", bound=KeyCalls)
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
-V = TypeVar("V")
 
-
-class Step(Generic[R_co]):
+class Step[R]:
     """One step or condition of a transaction."""
 
     def __init__(self, text: str) -> None:
         """Called by `Transaction`."""
         self._text = text
-        self._read: Callable[[], R_co] | None = None
+        self._read: Callable[[], R] | None = None
 
     def __repr__(self) -> str:
         return f"<step: {self._text}>"
 
     @property
-    def result(self) -> R_co:
+    def result(self) -> R:
         """The step's result, as the same call would return it outside a transaction.
 
         Raises `UsageError` unless the step was applied.
@@ -140,7 +133,7 @@ class Plan(msgspec.Struct):
         return step
 
 
-class Steps(Generic[H]):
+class Steps[H: Named]:
     """Adds steps on one structure to a transaction. The calls mean what they do on the structure's handle."""
 
     def __init__(self, plan: Plan, handle: H) -> None:
@@ -150,7 +143,7 @@ class Steps(Generic[H]):
     def size(self) -> Step[int]:
         return self._add(COMMON_METHODS[self._handle._kind].size)
 
-    def _add(
+    def _add[*Arguments, R](
         self,
         method: Callable[[Structures, str, *Arguments], R],
         *args: *Arguments,
@@ -160,7 +153,7 @@ class Steps(Generic[H]):
         name, call = self._handle.name, method.__name__.removeprefix(f"{self._handle._kind}_")
         return self._plan.add(f"{call} on {name!r}", method, name, *args, convert=convert)
 
-    def _require(
+    def _require[R, *Arguments](
         self,
         claim: str,
         expected: R,
@@ -175,7 +168,7 @@ class Steps(Generic[H]):
         return self._plan.require(text, expected, query, name, key, *args, accepts=accepts)
 
 
-class KeySteps(Steps[K]):
+class KeySteps[K: KeyCalls](Steps[K]):
     """The steps that dictionaries and counters have in common."""
 
     def ttl(self, key: str) -> Step[float | None]:
@@ -185,7 +178,7 @@ class KeySteps(Steps[K]):
         return self._add(self._handle._ttl_methods.expire, key, in_seconds(ttl))
 
 
-class DictSteps(KeySteps[DictCalls[V]]):
+class DictSteps[V](KeySteps[DictCalls[V]]):
     """The steps and conditions on a dictionary."""
 
     def require(self, key: str, value: V | None) -> Step[None]:

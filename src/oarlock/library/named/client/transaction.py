@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar, overload
+from typing import Any, Protocol, Self, overload
 
 from oarlock.errors import ConditionFailed, RequestError, UsageError
 from oarlock.library.durations import Duration
@@ -35,8 +35,6 @@ from oarlock.library.named.state.steps import LoggedStep, Outcome
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.recipes.lock import ReplicaLock
 from oarlock.library.requests import Requests
-
-V = TypeVar("V")
 
 _STEPS: dict[Any, Any] = {
     DictCalls: DictSteps,
@@ -66,10 +64,10 @@ class TransactionCalls:
         self._used = False
 
     @overload
-    def on(self, structure: DictCalls[V]) -> DictSteps[V]: ...
+    def on[V](self, structure: DictCalls[V]) -> DictSteps[V]: ...
 
     @overload
-    def on(self, structure: QueueCalls[V]) -> QueueSteps[V]: ...
+    def on[V](self, structure: QueueCalls[V]) -> QueueSteps[V]: ...
 
     @overload
     def on(self, structure: CounterCalls) -> CounterSteps: ...
@@ -78,7 +76,7 @@ class TransactionCalls:
     def on(self, structure: SetCalls) -> SetSteps: ...
 
     @overload
-    def on(self, structure: ChannelCalls[V]) -> ChannelSteps[V]: ...
+    def on[V](self, structure: ChannelCalls[V]) -> ChannelSteps[V]: ...
 
     def on(self, structure: Named | ChannelCalls[Any]) -> Any:
         """Address a structure, to add steps to this transaction: ``tx.on(flags).set("checkout", True)``."""

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from oarlock.caching import cached_property
 from oarlock.library.named.state.job_messages import Listed
 from oarlock.library.named.state.job_queue import History, JobState
 
-V_co = TypeVar("V_co", covariant=True)
-
 
 @dataclass(frozen=True)
-class JobInfo(Generic[V_co]):
+class JobInfo[V]:
     """A job with its history. Times are seconds on the cluster's clock, as of the listing.
 
     Attributes:
@@ -40,17 +37,17 @@ class JobInfo(Generic[V_co]):
     failed_ago: float | None
     worker: str | None
     error: str | None
-    _decode: Callable[[], V_co] = field(repr=False, compare=False)
+    _decode: Callable[[], V] = field(repr=False, compare=False)
     _reported: int = field(default=0, repr=False, compare=False)
     """The latest attempt whose failure a worker has reported, or 0."""
 
     @cached_property
-    def item(self) -> V_co:
+    def item(self) -> V:
         """The item. Raises `UsageError` if it does not fit the handle's type."""
         return self._decode()
 
 
-def describe(listed: Listed, time: float, decode: Callable[[bytes], V_co]) -> JobInfo[V_co]:
+def describe[V](listed: Listed, time: float, decode: Callable[[bytes], V]) -> JobInfo[V]:
     def since(moment: float | None) -> float | None:
         return None if moment is None else round(max(time - moment, 0.0), 3)
 

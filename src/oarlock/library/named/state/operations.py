@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 
-from oarlock.machine.declare import Function, needs_level
+from oarlock.machine.declare import needs_level
 from oarlock.machine.topics import TopicsOf, topics
 
 Rehearsal = Callable[..., object]
@@ -16,7 +16,7 @@ It returns the call's result if that can be large or is used as a condition, and
 _REHEARSAL = "__oarlock_rehearsal__"
 
 
-def operation(
+def operation[Function: Callable[..., Any]](
     touches: TopicsOf, *, since: int = 0, step: bool | Rehearsal = False
 ) -> Callable[[Function], Function]:
     """Declare a method of `Structures`, below its `@command` or `@query`.

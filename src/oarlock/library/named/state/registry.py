@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from functools import cache, partial
 from itertools import chain
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 import msgspec
 
@@ -24,11 +24,6 @@ from oarlock.machine.built_in.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.encoding.incremental import CopyOnWriteMachine, FrozenState, freeze
 from oarlock.machine.levels import Since
 from oarlock.machine.topics import topics
-
-Arguments = TypeVarTuple("Arguments")
-K = TypeVar("K", bound=Keyed)
-R = TypeVar("R")
-S = TypeVar("S", bound=Structure)
 
 NAMES_MAX = 20_000
 """Limit on the structures, each of which a snapshot has to visit on the event loop."""
@@ -72,14 +67,14 @@ class Registry(StateMachine, CopyOnWriteMachine):
 
     # ---- Reading and changing a structure
 
-    def _find(self, kind: type[S], name: str) -> S | None:
+    def _find[S: Structure](self, kind: type[S], name: str) -> S | None:
         """Return a structure, or None. Raises `UsageError` if one of another kind has the name."""
         found = self._structures.get(name)
         if found is None or isinstance(found, kind):
             return found
         raise found.wrong_kind(kind.kind, name)
 
-    def _new(self, kind: type[S], name: str) -> S:
+    def _new[S: Structure](self, kind: type[S], name: str) -> S:
         """Return an empty structure, without storing it."""
         check_name(name)
         found = kind()
@@ -88,16 +83,16 @@ class Registry(StateMachine, CopyOnWriteMachine):
         found.enter_level(self._level)
         return found
 
-    def _read(self, kind: type[S], name: str) -> S:
+    def _read[S: Structure](self, kind: type[S], name: str) -> S:
         """Return a structure for a query, which must not change it. One that does not exist is empty."""
         found: S = self._find(kind, name) or _empty(kind.kind)
         return found
 
-    def _read_keys(self, kind: type[K], name: str, keys: Collection[str]) -> K:
+    def _read_keys[K: Keyed](self, kind: type[K], name: str, keys: Collection[str]) -> K:
         """Like `_read`, for a query that reads only these keys, and so can be a step of a transaction."""
         return self._read(kind, name)
 
-    def _change(
+    def _change[S: Structure, *Arguments, R](
         self,
         kind: type[S],
         name: str,
@@ -131,7 +126,7 @@ class Registry(StateMachine, CopyOnWriteMachine):
         self._settle(name, found)
         return result
 
-    def _change_keys(
+    def _change_keys[K: Keyed, R](
         self,
         kind: type[K],
         name: str,
@@ -160,7 +155,7 @@ class Registry(StateMachine, CopyOnWriteMachine):
         if len(self._structures) + created >= NAMES_MAX:
             raise Full(f"there are {NAMES_MAX:,} structures, which is the limit: delete some, or use keys")
 
-    def _need_room(self, name: str, found: S, rehearse: Callable[[Change[S]], object]) -> None:
+    def _need_room[S: Structure](self, name: str, found: S, rehearse: Callable[[Change[S]], object]) -> None:
         """Raise `Full` unless a structure may grow as much as it does in a rehearsal."""
         rehearse(change := Change(found))
         found.need_room(name, growth := change.growth)

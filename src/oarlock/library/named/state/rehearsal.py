@@ -9,18 +9,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from oarlock.library.named.state.kinds import ITEM_BYTES, Keyed, Structure
 from oarlock.library.named.state.schemas import reference_of, strip
 from oarlock.machine.levels import Since
 
-K = TypeVar("K", bound=Keyed)
-R = TypeVar("R")
-S = TypeVar("S", bound=Structure)
 
-
-class Change(Generic[S]):
+class Change[S: Structure]:
     """The rehearsed effect of some commands on one structure, at feature level 3.
 
     Attributes:
@@ -72,7 +68,7 @@ class Change(Generic[S]):
             self.item_bytes -= ITEM_BYTES + len(stripped)
             self.items -= 1
 
-    def excerpt(self: Change[K], keys: Iterable[str]) -> K:
+    def excerpt[K: Keyed](self: Change[K], keys: Iterable[str]) -> K:
         """Return the excerpt, after adding the keys that it has not had yet."""
         found = self.found
         if (excerpt := self._excerpt) is None:
@@ -84,7 +80,7 @@ class Change(Generic[S]):
                 self._uses[found.copy_key(key, excerpt)] -= 1
         return excerpt
 
-    def on_keys(self: Change[K], keys: Iterable[str], change: Callable[[K], R]) -> R:
+    def on_keys[K: Keyed, R](self: Change[K], keys: Iterable[str], change: Callable[[K], R]) -> R:
         """Rehearse a change of some keys of a dictionary, a counter or a set, and return its result."""
         excerpt = self.excerpt(keys)
         items, size = len(excerpt.battery), excerpt.item_bytes

@@ -8,7 +8,7 @@ step with an expected result.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -21,10 +21,6 @@ from oarlock.machine.declare import kind_of, level_of
 from oarlock.machine.levels import Since
 from oarlock.machine.topics import scope_of
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call, is_too_deep, spec_of
-
-K = TypeVar("K", bound=Keyed)
-R = TypeVar("R")
-S = TypeVar("S", bound=Structure)
 
 STEPS_MAX = 2000
 """Limit on the steps of a transaction, which blocks the members while it runs."""
@@ -58,7 +54,7 @@ class Draft:
         self._changes: dict[tuple[type[Structure], str], Change[Any]] = {}
         self._created: dict[str, Structure] = {}
 
-    def of(self, kind: type[S], name: str, *, creates: bool = False) -> Change[S]:
+    def of[S: Structure](self, kind: type[S], name: str, *, creates: bool = False) -> Change[S]:
         """Return the change of one structure. Raises what a command raises if it cannot use that name."""
         machine = self.machine
         if name in self._created and not isinstance(self._created[name], kind):
@@ -71,11 +67,11 @@ class Draft:
             self._created[name] = change.found
         return change
 
-    def _read_keys(self, kind: type[K], name: str, keys: Collection[str]) -> K:
+    def _read_keys[K: Keyed](self, kind: type[K], name: str, keys: Collection[str]) -> K:
         """Stand in for `Registry._read_keys`, in a method that is its own rehearsal."""
         return self.of(kind, name).excerpt(keys)
 
-    def _change_keys(
+    def _change_keys[K: Keyed, R](
         self,
         kind: type[K],
         name: str,
@@ -161,7 +157,7 @@ def rehearse_all(steps: Sequence[Prepared], draft: Draft) -> list[tuple[int, byt
             size += len(result) if type(result) is bytes else 0
             if size > RESULTS_BYTES_MAX:
                 raise UsageError(f"the steps of a transaction can read at most {RESULTS_BYTES_MAX:,} bytes")
-        except (MemoryError, RecursionError):
+        except MemoryError, RecursionError:
             raise
         except Exception:
             if unmet:  # The condition may be there to prevent this very error.

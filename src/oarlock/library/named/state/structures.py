@@ -175,7 +175,7 @@ class Structures(QueueCommands, ConsumerCommands):
             else:
                 prepared = [prepare(self, call)]
             rehearse_all(prepared, draft)
-        except (OarlockError, OverflowError, ValueError):  # It is no step, or will fail by itself.
+        except OarlockError, OverflowError, ValueError:  # It is no step, or will fail by itself.
             return 0
         return draft.growth + self._backlog_added_by(prepared)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -52,11 +52,7 @@ class Connection(Protocol):
         """Send a request, and return the response; None if the connection ends or the time is up first."""
 
 
-C = TypeVar("C", bound=Connection)
-S = TypeVar("S")
-
-
-class Caller(ABC, Generic[C, S]):
+class Caller[C: Connection, S](ABC):
     """The requests of a client. A driver is a subclass, with its own types of connections and sessions.
 
     Attributes:

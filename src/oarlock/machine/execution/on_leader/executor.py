@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
@@ -44,7 +44,6 @@ from oarlock.machine.versions import BUILT_IN, SWITCH, current_version
 if TYPE_CHECKING:
     from oarlock.machine.adapter import MachineAdapter
 
-T = TypeVar("T")
 
 BATCH_SECONDS, _BATCH_BYTES = 0.2, 1 << 20
 """A batch takes no further call after this time, or from this size. No call runs during its commit, so a
@@ -182,7 +181,7 @@ class Executor:
         _add(batch, subject, data, time, self._as_command(time, run), self.clock() - began)
         return batch
 
-    def _as_command(self, time: int, function: Callable[..., T], *arguments: Any) -> T:
+    def _as_command[T](self, time: int, function: Callable[..., T], *arguments: Any) -> T:
         def call() -> T:
             current_version.set(self._adapter.cluster_version)
             with CommandClock(time, self._adapter.extensions):
@@ -362,7 +361,7 @@ def _is_first_attempt(sessions: Sessions, call: Call) -> bool:
     """Whether a call's session lets it run. If not, applying the bare call gives its caller the answer."""
     try:
         return not call.session or sessions.enter(call.session, call.serial, call.lowest) is None
-    except (RequestError, UsageError):
+    except RequestError, UsageError:
         return False
 
 

@@ -75,7 +75,7 @@ class JwtTokens:
     def caller(self, token: str, auth: Auth) -> Caller:
         try:
             claims = self._claims(token)
-        except (jwt.PyJWTError, KeyError, TypeError, ValueError, OverflowError):
+        except jwt.PyJWTError, KeyError, TypeError, ValueError, OverflowError:
             raise AuthRefused(AuthReason.INVALID_TOKEN) from None
         if claims.expires <= time.time():
             raise AuthRefused(AuthReason.INVALID_TOKEN)

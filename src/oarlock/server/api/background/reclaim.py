@@ -10,7 +10,6 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from oarlock.errors import StorageError
 from oarlock.server.api.background.quota import Quota
@@ -18,7 +17,6 @@ from oarlock.server.kv import Store
 from oarlock.server.kv.file.defragmentation import ResumePoint
 
 _log = logging.getLogger("oarlock.etcd")
-Result = TypeVar("Result")
 
 SHARE = 4
 """Reclaiming takes at most 1/SHARE of the event loop's time, unless a Defragment call is waiting."""
@@ -89,7 +87,7 @@ class SpaceReclaimer:
             await self._remove()  # newly compacted history takes precedence
             place = await self._step(partial(self._store.defragment, place))
 
-    async def _step(self, work: Callable[[], Result]) -> Result:
+    async def _step[Result](self, work: Callable[[], Result]) -> Result:
         clock = asyncio.get_running_loop().time
         began = clock()
         result = work()

@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from oarlock.errors import LOST_DATA, DataDirError, DiskFailure, DiskFull, Stopped, StorageError, UsageError
 from oarlock.node import rules
@@ -21,7 +20,6 @@ from oarlock.server.kv.errors import StoreDamaged
 from oarlock.storage import DataDir
 
 _log = logging.getLogger("oarlock.etcd")
-S = TypeVar("S", bound=Store)
 
 
 def _destroy(directory: DataDir) -> None:
@@ -42,7 +40,7 @@ class StoreManager:
         self._failed_entry = 0
         self._must_rebuild = False
 
-    def open(self, directory: DataDir, open_store: Callable[[Path], S]) -> S:
+    def open[S: Store](self, directory: DataDir, open_store: Callable[[Path], S]) -> S:
         """Open the store. An unreadable store is deleted, and rebuilt from the snapshot and the log."""
         if self._must_rebuild:
             _destroy(directory)

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -52,8 +52,6 @@ _HTTP_STATUS: Final = {
     StatusCode.UNAUTHENTICATED: 401,
 }
 """The HTTP status for each gRPC code, as in grpc-gateway. Unlisted codes become 500."""
-
-Result = TypeVar("Result")
 
 
 def refuse(exchange: Exchange, code: StatusCode, message: str) -> None:
@@ -130,7 +128,7 @@ class JsonCaller:
     def fail(self, code: StatusCode, message: str) -> None:
         self._refuse(self.exchange, code, message)
 
-    def convert(
+    def convert[Result](
         self,
         worker: Worker,
         size: int,

@@ -129,7 +129,7 @@ def _message(kind: type[Message], value: object, limit: int) -> bytes:
     try:
         fill(message, value)
         data = message.SerializeToString()
-    except (RecursionError, EncodeError):  # Some releases of protobuf limit the depth of what they encode.
+    except RecursionError, EncodeError:  # Some releases of protobuf limit the depth of what they encode.
         raise RpcError(*TOO_DEEP) from None
     check_prefix(0, len(data), limit)
     return data

@@ -10,12 +10,9 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable
 from math import inf
-from typing import Generic, TypeVar
-
-Item = TypeVar("Item")
 
 
-class FairQueue(Generic[Item]):
+class FairQueue[Item]:
     """The requests of all clients that wait for one resource, such as a worker thread.
 
     Args:

@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from oarlock.errors import Busy
 from oarlock.rpc.grpc import RpcError, ServerCall, StatusCode
@@ -21,8 +21,6 @@ from oarlock.server.api.scheduling.read_scheduler import READER_SECONDS
 
 WAITING_MAX = 256
 """Maximum number of queued jobs. A job may hold a request of the largest allowed size."""
-
-Result = TypeVar("Result")
 
 
 _Job = tuple[ServerCall, Callable[[], Any], asyncio.Future[Any]]
@@ -44,7 +42,7 @@ class Worker:
         """Whether a job is in progress."""
         return bool(self._running)
 
-    def run(self, client: ServerCall, job: Callable[[], Result]) -> asyncio.Future[Result]:
+    def run[Result](self, client: ServerCall, job: Callable[[], Result]) -> asyncio.Future[Result]:
         """Run `job` in a worker thread, and return a future for its result.
 
         The future fails with `Busy` if the job is evicted from a full queue, or with `RpcError` (CANCELLED)

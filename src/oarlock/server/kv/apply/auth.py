@@ -215,7 +215,7 @@ def _password(encoded: str) -> bytes:
     """Decode a request's base64-encoded password hash. An empty hash matches no password."""
     try:
         return base64.b64decode(encoded.replace("\r", "").replace("\n", ""), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise AuthRefused(AuthReason.NO_PASSWORD) from None
 
 

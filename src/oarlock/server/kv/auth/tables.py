@@ -12,7 +12,6 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left
 from collections.abc import Iterator
-from typing import TypeVar
 
 import lmdb
 
@@ -28,8 +27,6 @@ _ROLE = b"r"
 _STATE = b"state"
 _state = struct.Struct(">?Q")
 _OFF = _state.pack(False, FIRST_AUTH_REVISION)
-
-Record = TypeVar("Record", auth_pb2.User, auth_pb2.Role)
 
 
 class AuthTables:
@@ -71,11 +68,15 @@ class AuthTables:
         kind = _USER if isinstance(record, auth_pb2.User) else _ROLE
         self._txn.delete(stored_key(kind + record.name), db=self._table)
 
-    def _find(self, kind: bytes, name: str, message: type[Record]) -> Record | None:
+    def _find[Record: (auth_pb2.User, auth_pb2.Role)](
+        self, kind: bytes, name: str, message: type[Record]
+    ) -> Record | None:
         found = self._txn.get(stored_key(kind + name.encode()), db=self._table)
         return None if found is None else message.FromString(found)
 
-    def _all(self, kind: bytes, message: type[Record]) -> Iterator[Record]:
+    def _all[Record: (auth_pb2.User, auth_pb2.Role)](
+        self, kind: bytes, message: type[Record]
+    ) -> Iterator[Record]:
         with self._txn.cursor(self._table) as cursor:
             if cursor.set_range(kind):
                 for key, value in cursor:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from oarlock.errors import invariant
 from oarlock.server.kv.bbolt import layout
 
 _FREELIST_PAGE = 2
 _FIRST_PAGE = 3
-Item = TypeVar("Item")
 _Child = tuple[bytes, int]
 """The first key of a page, and the page's number."""
 
@@ -37,7 +36,9 @@ def _sorted(items: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes
         yield item
 
 
-def _batches(items: Iterable[Item], size_of: Callable[[Item], int], at_least: int) -> Iterator[list[Item]]:
+def _batches[Item](
+    items: Iterable[Item], size_of: Callable[[Item], int], at_least: int
+) -> Iterator[list[Item]]:
     """Group items into pages.
 
     Each page gets at least `at_least` items, even if it then needs overflow pages.

@@ -20,7 +20,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import lmdb
 
@@ -55,8 +54,6 @@ PREFETCH_BYTES_MAX = 512 << 20
 """Maximum bytes prefetched at startup. A slow disk reads this amount in a few seconds."""
 BACKOFF_SECONDS = 0.2
 """How long reader threads pause while the memory map is waiting to be enlarged."""
-
-Result = TypeVar("Result")
 
 
 class _MapFull(Exception):
@@ -165,7 +162,7 @@ class MappedFile:
         """Estimated disk space of a copy, allowing for free pages between used ones."""
         return min(self.size, self.in_use * 5 // 4)
 
-    def _transact(self, work: Callable[[], Result]) -> Result:
+    def _transact[Result](self, work: Callable[[], Result]) -> Result:
         """Run `work`, which is one write transaction, growing the file if needed."""
         invariant(not self._busy, "only one write transaction at a time")
         self.mark.writing()
@@ -181,7 +178,7 @@ class MappedFile:
         self._written()
         return result
 
-    async def _transact_in_thread(self, work: Callable[[], Result], in_thread: InThread) -> Result:
+    async def _transact_in_thread[Result](self, work: Callable[[], Result], in_thread: InThread) -> Result:
         """Run a write transaction in a worker thread, while the event loop reads the previous state.
 
         Until the transaction finishes, the file is neither copied nor defragmented. The file is only enlarged

@@ -125,7 +125,7 @@ class StoreCapture:
             try:
                 head = self._read_head()
                 self._newer_pin = env.begin()
-            except (OSError, lmdb.Error):
+            except OSError, lmdb.Error:
                 return  # the current pin remains valid
             self._to_rescue = self._pin.id(), head
 

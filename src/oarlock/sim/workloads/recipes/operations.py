@@ -86,7 +86,7 @@ class Operations:
             raise
         except RequestError as error:
             operation.failed = operation.returned is None and not error.outcome_unknown
-        except (LockLost, _HandlerFailed):
+        except LockLost, _HandlerFailed:
             pass
         self._record(operation)
         return operation.returned is not None

@@ -57,7 +57,7 @@ class Transfers:
         except CommandFailed as error:
             if error.code != "full":
                 raise
-        except (RequestError, LockLost, ConditionFailed):
+        except RequestError, LockLost, ConditionFailed:
             return False
         return True
 
