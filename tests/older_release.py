@@ -53,7 +53,6 @@ def extract(directory: Path, release: str) -> Path:
             f"(`git fetch --unshallow`, in CI `fetch-depth: 0`). git says: {archive.stderr.decode()}"
         )
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian's Python 3.11.2 has none
         files.extractall(directory)
     return directory / "src"
 

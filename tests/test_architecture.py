@@ -7,7 +7,6 @@ no clock, randomness, files or sockets of their own.
 from __future__ import annotations
 
 import ast
-import gc
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
@@ -126,7 +125,6 @@ def nodes(path: Path) -> list[ast.AST]:
 @pytest.fixture(scope="module", autouse=True)
 def _free_the_trees() -> Iterator[None]:
     """Spare later garbage collections in this worker the traversal of all syntax trees."""
-    gc.collect()  # Python 3.11 fails if a finalizer formats a traceback during `ast.parse`
     yield
     parsed.cache_clear()
     nodes.cache_clear()
@@ -238,13 +236,6 @@ def test_imports_inside_machine_point_down(path: Path) -> None:
 def test_nothing_that_can_run_code_from_bytes_is_imported(path: Path) -> None:
     for line, name in imports(path):
         assert name.split(".")[0] not in NEVER, f"{label(path)}:{line} imports {name}"
-
-
-@pytest.mark.slow
-@holds_for_each(modules())
-def test_no_module_imports_the_cached_property_that_can_hang_after_a_fork(path: Path) -> None:
-    for line, name in imports(path):
-        assert name != "functools.cached_property", f"{label(path)}:{line}: use oarlock.caching"
 
 
 @pytest.mark.slow

@@ -103,13 +103,11 @@ def test_importing_oarlock_is_fast_because_it_loads_no_other_module() -> None:
 
 @pytest.mark.parametrize("adapter", ["celery", "django"])
 def test_an_adapter_imports_only_the_public_api(adapter: str) -> None:
-    """The exceptions have nothing to do with a cluster: they export names, cache values and hide tokens."""
+    """The exceptions have nothing to do with a cluster: they export names and hide tokens."""
     public = ("oarlock.batteries", "oarlock.errors", "oarlock.sync")
     for path in (Path(oarlock.__file__).parent / adapter).rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             module = node.module if isinstance(node, ast.ImportFrom) else ""
             if module.startswith("oarlock.") and not module.startswith(f"oarlock.{adapter}"):
-                assert module in (*public, "oarlock._exports", "oarlock.caching", "oarlock.host.redaction"), (
-                    path
-                )
+                assert module in (*public, "oarlock._exports", "oarlock.host.redaction"), path
                 assert not [each.name for each in node.names if each.name.startswith("_")], path

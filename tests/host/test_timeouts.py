@@ -1,6 +1,7 @@
-"""A wait with a timeout ends when it is cancelled, whatever else happens in the same iteration."""
+"""A wait with a timeout loses neither a cancellation nor a result, whatever else happens at the same time."""
 
 import asyncio
+import time
 
 import pytest
 
@@ -20,9 +21,16 @@ async def test_a_cancellation_that_arrives_with_the_condition_is_not_lost():
 
 
 async def test_a_result_that_arrives_with_the_timeout_is_returned():
-    future = asyncio.get_running_loop().create_future()
-    asyncio.get_running_loop().call_soon(future.set_result, 7)
-    assert await wait_for(future, 0) == 7
+    loop = asyncio.get_running_loop()
+    future = loop.create_future()
+    loop.call_soon(time.sleep, 0.02)  # The loop stalls until both timers are due.
+    loop.call_soon(loop.call_at, 0, future.set_result, 7)
+    assert await wait_for(future, 0.001) == 7
+
+
+async def test_a_coroutine_that_need_not_wait_returns_even_if_no_time_is_left():
+    (event := asyncio.Event()).set()
+    assert await wait_for(event.wait(), 0)
 
 
 async def test_a_timeout_cancels_what_it_waits_for():

@@ -1,6 +1,5 @@
 """Annotations and event loops that Oarlock cannot use are refused with the cause and the way out."""
 
-import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -42,12 +41,12 @@ def test_a_field_whose_type_only_type_checkers_import_is_explained() -> None:
 
 
 def test_a_parameter_whose_type_only_type_checkers_import_is_explained() -> None:
-    annotation = "Decimal" if sys.version_info >= (3, 14) else "'Decimal'"
-    names: dict[str, Any] = {}
-    exec(f"def pay(self, amount: {annotation}): ...", names)
-    till = type("Till", (oarlock.StateMachine,), {"pay": oarlock.command(names["pay"])})
+    class Till(oarlock.StateMachine):
+        @oarlock.command
+        def pay(self, amount: Decimal): ...
+
     with pytest.raises(oarlock.UsageError, match=r"pay: .*'Decimal'.*outside `if TYPE_CHECKING`"):
-        replica(till())
+        replica(Till())
 
 
 @pytest.mark.filterwarnings("ignore:Core Pydantic V1")
@@ -73,13 +72,11 @@ def test_a_model_of_an_early_pydantic_2_is_explained(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the `type` statement")
 def test_a_recursive_alias_is_explained_and_works_in_a_model() -> None:
-    names: dict[str, Any] = {}
-    exec("type Tree = int | list[Tree]", names)
+    type Tree = int | list[Tree]
     with pytest.raises(oarlock.UsageError, match="a type alias refers to itself: write Any"):
-        replica(List[names["Tree"]]())
-    model = pydantic.create_model("Forest", trees=(names["Tree"], ...))
+        replica(List[Tree]())
+    model = pydantic.create_model("Forest", trees=(Tree, ...))
     spec, forest = spec_of(List.pop, List[model]()), model(trees=[1, [2]])
     assert spec.results.decode(spec.results.encode(forest)) == forest
 

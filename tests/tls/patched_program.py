@@ -98,7 +98,7 @@ async def main():
         await check(stack.enter_context(closing(PortReservation())), stack)
 
 
-# This is the loop of `oarlock.sync`. In Python 3.14, a standard loop hangs under gevent.
+# This is the loop of `oarlock.sync`. A standard loop hangs under gevent.
 call = post(main)
 call.wait(None)
 call.result()

@@ -102,11 +102,10 @@ def test_a_session_from_the_cache_is_judged_by_its_whole_chain(authority: Author
     server, client = server_context(settings), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname, client.verify_mode = False, ssl.CERT_NONE  # so it does not send the authority
     client.load_cert_chain(own.cert_file, own.key_file)
-    session, alive = None, []
+    session = None
     for is_resumed in (False, True):
         up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
         near, far = client.wrap_bio(down, up, False, None, session), server.wrap_bio(up, down, True)
-        alive += near, far  # Before Python 3.15, freeing a connection drops its session from the cache.
         for end in (near, far, near, far, near):
             with contextlib.suppress(ssl.SSLWantReadError):
                 end.do_handshake()

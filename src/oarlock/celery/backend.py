@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -17,7 +18,6 @@ from celery.result import GroupResult, ResultSet, allow_join_result
 from kombu.exceptions import EncodeError
 from kombu.utils.compat import detect_environment
 
-from oarlock.caching import cached_property
 from oarlock.celery.budgets import ensure_budget
 from oarlock.celery.chords import Chords, Part
 from oarlock.celery.clusters import (

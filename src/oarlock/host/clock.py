@@ -41,7 +41,7 @@ def ignoring_suspends() -> Iterator[None]:
 
 
 def clock_step() -> float:
-    """Return by how many seconds `monotonic` may be behind: 1/64 on Windows before Python 3.13, otherwise 0.
+    """Return by how many seconds `monotonic` may be behind, which is 0 unless the system's clock is coarse.
 
     The difference of two readings may be wrong by as much, in either direction.
     """

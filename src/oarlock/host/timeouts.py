@@ -1,4 +1,4 @@
-"""`wait_for`: waits for a limited time, and never loses a cancellation."""
+"""`wait_for`: waits for a limited time, and never loses a result that is ready."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from collections.abc import Awaitable
 async def wait_for[T](awaitable: Awaitable[T], seconds: float | None) -> T:
     """Return the result of an awaitable, or cancel it after some seconds and raise `TimeoutError`.
 
-    In Python 3.11, `asyncio.wait_for` ignores a cancellation that arrives together with the result. A
-    background task would then run on, and whoever has cancelled it would wait for ever.
+    `asyncio.wait_for` drops the result of a future if it arrives together with the timeout. With no time
+    left, it does not even start a coroutine that could return at once.
     """
     try:
         async with asyncio.timeout(seconds):

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from typing import Any, cast
 
 import msgspec
 
-from oarlock.caching import cached_property
 from oarlock.errors import Busy, with_code
 from oarlock.machine.backends.base import Backend, Upgrades
 from oarlock.machine.backends.bytes import BytesBackend

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 import typing
+from annotationlib import Format, get_annotations
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
@@ -12,28 +13,22 @@ from typing import Any
 TYPE_CHECKING_ADVICE = (
     "annotations are evaluated at run time, so import their types outside `if TYPE_CHECKING`"
 )
-_IS_DEFERRED = "annotation_format" in inspect.signature(inspect.signature).parameters
-"""From Python 3.14, reading annotations evaluates them, and so can raise `NameError`."""
-_FORWARD_REFERENCES = 3
-"""`annotationlib.Format.FORWARDREF`, which leaves undefined names as they are."""
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Like `inspect.signature`, but an undefined name in an annotation is no error on any Python."""
-    options: dict[str, Any] = {"annotation_format": _FORWARD_REFERENCES} if _IS_DEFERRED else {}
-    return inspect.signature(function, **options)
+    """Like `inspect.signature`, but an undefined name in an annotation is no error."""
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def attribute_hints(cls: type) -> dict[str, Any]:
     """Return the type of each attribute that a class annotates, or the exception of evaluating it."""
-    options: dict[str, Any] = {"format": _FORWARD_REFERENCES} if _IS_DEFERRED else {}
     try:
         return typing.get_type_hints(cls, include_extras=True)
     except Exception:
         return {
             name: _evaluate(annotation, base)
             for base in reversed(cls.__mro__)
-            for name, annotation in inspect.get_annotations(base, **options).items()
+            for name, annotation in get_annotations(base, format=Format.FORWARDREF).items()
         }
 
 
@@ -41,7 +36,7 @@ def _evaluate(annotation: Any, owner: type) -> Any:
     if re.match(r"(\w+\.)?ClassVar\b", str(annotation)):
         return typing.ClassVar
     holder = type(owner.__name__, (), {"__annotations__": {"value": annotation}})
-    variables = {each.__name__: each for each in getattr(owner, "__type_params__", ())}
+    variables = {each.__name__: each for each in owner.__type_params__}
     names = {**vars(owner), **getattr(inspect.getmodule(owner), "__dict__", {}), **variables}
     try:
         return typing.get_type_hints(holder, names, {}, include_extras=True)["value"]

@@ -11,9 +11,9 @@ import inspect
 import types
 import weakref
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Any, Protocol, cast
 
-from oarlock.caching import cached_property
 from oarlock.errors import UsageError
 from oarlock.machine.loans import current_loans, with_loans
 

@@ -1,4 +1,4 @@
-"""The instructions of a function, in the same form on every supported Python."""
+"""The instructions of a function, in a form that is easy to analyze."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import dis
 from functools import lru_cache
 from types import CodeType
 
-_FILLERS = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "KW_NAMES", "TO_BOOL")
+_FILLERS = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "TO_BOOL")
 
 
 @lru_cache(maxsize=4096)
@@ -17,7 +17,7 @@ def steps_of(code: CodeType) -> list[dis.Instruction]:
 
 
 def _halves_of(step: dis.Instruction) -> list[dis.Instruction]:
-    """Split an instruction of Python 3.13 that loads or stores two variables."""
+    """Split an instruction that loads or stores two variables."""
     if step.opname.count("_FAST") < 2:
         return [step]
     kinds = [f"{each}_FAST" for each in step.opname.split("_") if each in ("LOAD", "STORE")]
@@ -29,8 +29,7 @@ def _halves_of(step: dis.Instruction) -> list[dis.Instruction]:
 
 def repeats_loop(code: CodeType, offset: int) -> bool:
     """Return whether the instruction at an offset can jump back to the start of a loop."""
-    name = dis.opname[code.co_code[offset]]
-    return "JUMP_BACKWARD" in name and "NO_INTERRUPT" not in name
+    return dis.opname[code.co_code[offset]] == "JUMP_BACKWARD"
 
 
 def stored_attributes(code: CodeType) -> list[str]:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 
-from oarlock.caching import cached_property
 from oarlock.host.advice import GENERAL, READY_MEMBER
 from oarlock.runtime.status import ConfigurationStatus, MemberStatus, Status
 

@@ -203,7 +203,7 @@ class SnapshotFetcher:
                 await _wait_uncancellably(previous)  # it may still be writing to the file
             problem, delay = await self._fetch_and_prepare(storage, offer)
             if self._stale(offer):
-                return  # a transport can lose a cancellation: `asyncio.wait_for` does in Python 3.11
+                return  # a transport may have swallowed the cancellation
             if problem:
                 _log.warning("the snapshot up to index %d was not fetched: %s", offer.snapshot.index, problem)
                 await asyncio.sleep(delay)
@@ -313,7 +313,7 @@ class SnapshotFetcher:
         """
         call = asyncio.ensure_future(self.host.in_thread(function, *args))
         try:
-            await asyncio.wait([call])  # since Python 3.14, `shield` logs an error after a cancellation
+            await asyncio.wait([call])  # unlike `await call`, this does not pass on a cancellation
         except asyncio.CancelledError:
             await _wait_uncancellably(call)
             if not call.cancelled():

@@ -128,8 +128,7 @@ class MemberProcess:
         if self.running:
             self.signal(signal.SIGSTOP)
             # A process with several threads stops a little later than kill() returns.
-            if hasattr(os, "waitid"):  # on macOS, since Python 3.13
-                os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
             self.stopped = True
 
     def thaw(self) -> None:

@@ -23,7 +23,6 @@ from oarlock.sqlite.store import Store
 from oarlock.sqlite.volatile import NEEDS_UPGRADE
 
 _NO_RESULT = Result((), None)
-_LEGACY_TRANSACTION_CONTROL = -1
 _CONTROL = re.compile(r"(begin( deferred| immediate| exclusive)?|commit|end|rollback)( transaction)?")
 _SEEN_BY_ALEMBIC = """
     select lower(name) from pragma_index_list(:table) list
@@ -49,7 +48,7 @@ class Connection:
         self._is_closed = self._has_begun = self.reads_uncommitted = False
         self._ends_with_release = False
         self._isolation_level: str | None = ""
-        self._autocommit = _LEGACY_TRANSACTION_CONTROL
+        self._autocommit = sqlite3.LEGACY_TRANSACTION_CONTROL
 
     @property
     def isolation_level(self) -> str | None:
@@ -66,14 +65,14 @@ class Connection:
 
     @property
     def autocommit(self) -> int:
-        """True and False override `isolation_level`, as in `sqlite3` since Python 3.12."""
+        """True and False override `isolation_level`, as in `sqlite3`."""
         return self._autocommit
 
     @autocommit.setter
     def autocommit(self, mode: int) -> None:
         if mode is True:
             self.commit()
-        elif mode is not False and mode != _LEGACY_TRANSACTION_CONTROL:
+        elif mode is not False and mode != sqlite3.LEGACY_TRANSACTION_CONTROL:
             raise ValueError(f"autocommit cannot be {mode!r}: use True or False")
         self._autocommit = mode
 

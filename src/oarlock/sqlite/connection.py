@@ -232,7 +232,7 @@ class Connection:
             return self._fetch(cursor.fetchall, source)
 
     def _prepare(self, statement: Statement, parameters: Any) -> None:
-        if statement.has_named_parameters and not isinstance(parameters, dict):  # Only Python 3.14 checks it.
+        if statement.has_named_parameters and not isinstance(parameters, dict):
             raise UsageError("give named parameters as a dict, or write ? for each of them")
         if statement.changes_schema:
             self._prepare_for_new_schema(statement)

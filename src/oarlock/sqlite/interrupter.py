@@ -160,8 +160,7 @@ def _is_in_finalizer(frame: FrameType) -> bool:
 
 def _handles_interruption(thread: int) -> bool:
     """Whether a thread is in an `except` or `finally` block because of `Interrupted`."""
-    handled: Any = sys._current_exceptions().get(thread)
-    return _is_interruption(handled[1] if isinstance(handled, tuple) else handled)  # a tuple in Python 3.11
+    return _is_interruption(sys._current_exceptions().get(thread))
 
 
 def _is_interruption(error: BaseException | None) -> bool:

@@ -24,10 +24,10 @@ from __future__ import annotations
 import logging
 import sys
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from oarlock.caching import cached_property
 from oarlock.errors import CorruptLog, WireError
 from oarlock.raft.types import CompactedPrefix, Index, Recovered
 from oarlock.storage.archive import Archive

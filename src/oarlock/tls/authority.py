@@ -151,7 +151,7 @@ def _certificate(
 ) -> x509.Certificate:
     """Create a certificate for an authority, or one that is valid for both TLS servers and TLS clients.
 
-    Python 3.13 rejects certificates that lack any extension required by RFC 5280.
+    Python rejects certificates that lack any extension required by RFC 5280.
     """
     now = datetime.now(UTC)
     until = now + timedelta(days=subject.days)

@@ -69,7 +69,7 @@ class Chains:
         client = hashlib.sha256(connection.getpeercert(binary_form=True) or b"").digest()
         if connection.session_reused:
             return self._serials.get(client)
-        # Python 3.13 has public methods, which return the certificates undecoded.
+        # The public methods return the certificates undecoded.
         inner = connection._sslobj  # type: ignore[attr-defined]
         chain = [*(inner.get_verified_chain() or ()), *(inner.get_unverified_chain() or ())]
         serials = tuple(int(certificate.get_info()["serialNumber"], 16) for certificate in chain)

@@ -171,7 +171,7 @@ class OutboundConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """Close the connection after the buffered bytes are sent."""
-        if not self.closing:  # On Python 3.11, a TLS transport that is closed twice can no longer be aborted.
+        if not self.closing:  # A TLS transport that is closed twice can no longer be aborted.
             self._transport.close()
 
     def abort(self) -> None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import importlib.util
+import os
 import re
 import subprocess
 import sys
-import sysconfig
 from contextlib import closing
 from pathlib import Path
 from types import ModuleType
@@ -288,7 +288,6 @@ def test_the_interpreter_says_where_its_libraries_are(monkeypatch, request):
     assert not contents.is_installed(f"{sys.prefix}/shop.py")
 
 
-DEBIANS_PYTHON = Path("/usr/bin/python{}.{}".format(*sys.version_info))
 ON_DEBIAN = """
 import sys, loguru, prometheus_client, oarlock.sync
 assert "dist-packages" in loguru.__file__ and "dist-packages" in prometheus_client.__file__
@@ -301,20 +300,16 @@ with oarlock.sync.Replica(Shop(), name="a", data_dir="data", initial_cluster=sys
 """
 
 
-@pytest.mark.peers
-@pytest.mark.skipif(
-    not (DEBIANS_PYTHON.exists() and Path("/etc/debian_version").exists()), reason="needs Debian's Python"
-)
+@pytest.mark.processes
 def test_commands_can_log_and_count_with_libraries_in_debians_dist_packages(tmp_path):
-    subprocess.run([DEBIANS_PYTHON, "-m", "venv", "--without-pip", tmp_path / "root"], check=True)
-    packages = tmp_path / "root/lib/python3/dist-packages"  # Only Debian's Python looks there.
+    packages = tmp_path / "root/lib/python3/dist-packages"
     packages.mkdir(parents=True)
     for name in ("loguru", "prometheus_client", "oarlock"):
         (packages / name).symlink_to(Path(importlib.util.find_spec(name).origin).parent)
-    (packages / "dependencies.pth").write_text(sysconfig.get_path("platlib"))
+    environment = os.environ | {"PYTHONPATH": str(packages)}
     program = PROGRAM.format(**BLANK | {"top": ON_DEBIAN, "command": "log.info(item); sales.inc()"})
     (tmp_path / "shop.py").write_text(program + SELLING)
     with closing(PortReservation()) as ports:
-        command = [tmp_path / "root/bin/python", "shop.py", f"a=http://{HOST}:{ports.take()}"]
-        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+        command = [sys.executable, "shop.py", f"a=http://{HOST}:{ports.take()}"]
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

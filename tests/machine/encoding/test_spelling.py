@@ -14,8 +14,8 @@ from oarlock.machine.snapshots import reader
 from tests.machine.snapshots.test_caches import call, member
 
 ADDRESS = IPv6Address("::ffff:10.0.0.1")
-[OTHER] = {"::ffff:a00:1", "::ffff:10.0.0.1"} - {str(ADDRESS)}
-"""The text of whichever of Python 3.11.2 and 3.14 differs from the running one."""
+OTHER = "::ffff:a00:1"
+"""The text that Python 3.11.2 has stored for that address."""
 
 
 class Route(NamedTuple):

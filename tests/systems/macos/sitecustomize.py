@@ -12,7 +12,7 @@ import sys
 import time
 
 MISSING = {
-    os: """fdatasync posix_fadvise posix_fallocate memfd_create eventfd pidfd_open pipe2 waitid RWF_DSYNC
+    os: """fdatasync posix_fadvise posix_fallocate memfd_create eventfd pidfd_open pipe2 RWF_DSYNC
         RWF_SYNC O_DIRECT O_TMPFILE sched_getaffinity sched_setaffinity copy_file_range splice""",
     socket: "TCP_KEEPIDLE TCP_USER_TIMEOUT TCP_INFO SO_PEERCRED",
     time: "CLOCK_BOOTTIME",

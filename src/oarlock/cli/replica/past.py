@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from datetime import datetime
 from difflib import get_close_matches
 from fnmatch import fnmatchcase
-from functools import cache
+from functools import cache, cached_property
 from itertools import groupby, islice, takewhile
 from pathlib import Path
 from pprint import pformat
@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 import msgspec
 
-from oarlock.caching import cached_property
 from oarlock.cli.output import table
 from oarlock.cli.replica.backups import Write
 from oarlock.errors import DECODE_ERRORS, CommandFailed, IncompatibleCode, StorageError, UsageError

@@ -55,7 +55,7 @@ class _Loop(asyncio.BaseEventLoop):
                     result.set_result(func(*args))
                 except BaseException as error:
                     result.set_exception(error)
-                # Under gevent this is a greenlet in the loop's thread, so Python 3.14 does not wake the loop.
+                # Under gevent this is a greenlet in the loop's thread, so asyncio does not wake the loop.
                 self.call_soon_threadsafe(lambda: None)
 
         try:
@@ -243,5 +243,3 @@ class _ExitHandler:
 atexit.register(_ExitHandler())
 if hasattr(os, "register_at_fork"):  # Windows has no fork
     os.register_at_fork(after_in_child=_here)
-if (3, 12) <= sys.version_info < (3, 12, 2):  # these cannot start threads after the main thread exits
-    _here().loop()

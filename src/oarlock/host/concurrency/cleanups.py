@@ -19,7 +19,7 @@ def uninterrupted[R](cleanup: Coroutine[Any, Any, R]) -> Awaitable[R]:
 def shielded[R](work: asyncio.Future[R]) -> asyncio.Future[R]:
     """Return a future for the outcome of `work`, which can be cancelled without cancelling `work`.
 
-    The outcome is then of no interest. From Python 3.14 on, `asyncio.shield` would log it if it is an error,
+    The outcome is then of no interest. With `asyncio.shield`, the loop would log an error as never retrieved,
     even an expected one such as `Stopped`.
     """
     if work.done():

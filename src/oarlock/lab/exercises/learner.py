@@ -175,7 +175,7 @@ def _replace_empty_functions(tree: ast.Module) -> None:
 
 
 def _count_steps(tree: ast.Module) -> None:
-    """Make every loop and function call the counter. `sys.settrace` would miss `while True: pass` in 3.11."""
+    """Make every loop and function call the counter."""
 
     def counter(place: ast.expr | ast.stmt) -> ast.Call:
         call = ast.Call(ast.Name(_COUNTER, ast.Load()), [ast.Constant(place.lineno)], [])

@@ -12,13 +12,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Container, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import cached_property
 from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
 
-from oarlock.caching import cached_property
 from oarlock.errors import DataDirError, IncompatibleCode, StorageError, UsageError
 from oarlock.library.backup_file import ReadOnlyFiles
 from oarlock.library.consistency.checked_machine import CheckedMachine

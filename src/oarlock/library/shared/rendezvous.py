@@ -78,7 +78,7 @@ def remove_socket(directory: Path) -> None:
         if path.is_symlink():
             target = Path(os.readlink(path))
             with suppress(OSError):  # the temporary directory has been cleaned up
-                target.unlink(missing_ok=True)  # since Python 3.13, asyncio removes it, too
+                target.unlink(missing_ok=True)  # asyncio removes it, too
                 target.parent.rmdir()
         path.unlink()
 

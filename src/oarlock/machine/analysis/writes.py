@@ -12,7 +12,6 @@ from oarlock.machine.instructions import steps_of
 UNKNOWN = ""
 """Stands for an object that may belong to any attribute, such as the variable of a loop."""
 
-_ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD")
 _OPERANDS = {"STORE_ATTR": 1, "DELETE_ATTR": 1, "STORE_SUBSCR": 2, "DELETE_SUBSCR": 2, "STORE_SLICE": 3}
 """How many slots of the stack each instruction's target takes."""
 _CHANGING_METHODS = frozenset(
@@ -48,10 +47,10 @@ def _written_by(steps: Sequence[dis.Instruction], owner: str) -> Iterator[str]:
     for number, step in enumerate(steps):
         if step.opname in _OPERANDS:  # In `+=`, the new value lies above the target.
             slots = _OPERANDS[step.opname] + (steps[number - 1].opname == "SWAP")
-        elif step.opname in _ATTRIBUTE_LOADS and step.argval in _CHANGING_METHODS:
+        elif step.opname == "LOAD_ATTR" and step.argval in _CHANGING_METHODS:
             slots = 1
         else:
-            if step.opname in ("LOAD_GLOBAL", *_ATTRIBUTE_LOADS) and step.argval in _CHANGING_FUNCTIONS:
+            if step.opname in ("LOAD_GLOBAL", "LOAD_ATTR") and step.argval in _CHANGING_FUNCTIONS:
                 yield UNKNOWN
             continue
         target = [*_operands(steps[:number], slots), step]

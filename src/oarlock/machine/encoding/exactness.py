@@ -18,6 +18,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection
 from datetime import MAXYEAR, MINYEAR, UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from functools import cached_property
 from itertools import accumulate, chain
 from operator import attrgetter, itemgetter
 from types import MemberDescriptorType, NoneType
@@ -27,7 +28,6 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.encoding.atoms import ATOMS, FLOAT_INTEGER_MAX
 from oarlock.machine.encoding.columns import ROWS_MIN

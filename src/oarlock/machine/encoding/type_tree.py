@@ -12,12 +12,11 @@ import types
 import typing
 from collections import abc
 from collections.abc import Callable, Iterator
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any
 
 import msgspec
 
-from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.encoding.pydantic_models import from_fields
 from oarlock.machine.encoding.records import Record, Style, style_of

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any
 
 import msgspec
 from msgspec import Raw
 
-from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.encoding.reader import ENCODED_TAG, tags_in
 from oarlock.machine.encoding.type_tree import tree_of, with_subclasses

@@ -8,6 +8,7 @@ the form in which the reader would have stored it, and the reader then decodes i
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from functools import cached_property
 from typing import Any, NamedTuple
 from zlib import crc32
 
@@ -15,7 +16,6 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import asdict, replace
 
-from oarlock.caching import cached_property
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.encoding.details import Details
 from oarlock.machine.encoding.encoded import Encoded, Step, header, tag_of

@@ -53,17 +53,13 @@ def copy_of(value: Any, replacements: Iterable[tuple[Any, Any]]) -> Any:
     copy = deepcopy(value, copies)
     for cell, contents in cells:
         cell.cell_contents = deepcopy(contents, copies)
-    # From Python 3.14, `deepcopy` returns a function as it is, without a look at `copies`.
-    for number in found if _ignores_functions() else ():
+    # `deepcopy` returns a function as it is, without a look at `copies`.
+    for number in found:
         if copies.get(number, found[number]) is not found[number]:
             _swap_inside(copies[number], copies)
     for cell, _ in cells:
         cell.cell_contents = _swapped(cell.cell_contents, copies)
     return _swapped(copy, copies)
-
-
-def _ignores_functions() -> bool:
-    return deepcopy(len, {id(len): None}) is len
 
 
 def _swapped(value: Any, copies: dict[int, Any]) -> Any:

@@ -7,13 +7,12 @@ import typing
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 from zlib import crc32
 
 import msgspec
 
-from oarlock.caching import cached_property
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, UsageError
 from oarlock.machine.annotations import signature_of
 from oarlock.machine.declare import StateMachine, kind_of

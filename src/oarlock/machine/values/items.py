@@ -6,11 +6,11 @@ gate, but by the checks of its own release, whenever it is applied.
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Any
 
 import msgspec
 
-from oarlock.caching import cached_property
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
 from oarlock.machine.encoding.copying import deep_copy

@@ -221,7 +221,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
 
     def _execute(self, run: Callable[..., object], *arguments: Any) -> None:
         before = events._get_running_loop()
-        # Since Python 3.14, a thread has one current task, instead of one for each loop.
+        # A thread has only one current task, however many loops it runs.
         caller = None if before is None or before is self else asyncio.current_task(before)
         if caller is not None:
             asyncio._leave_task(caller.get_loop(), caller)

@@ -164,7 +164,6 @@ def _bytes(limits: Constraints, rng: random.Random) -> bytes:
 def _uuid(limits: Constraints, rng: random.Random) -> UUID:
     # A UUID is often a key that can be used only once, so half of them are new.
     number = rng.randrange(rng.choice((_UUIDS, 10**12)))
-    # Before Python 3.14, the parameter `version` refuses the versions from 6.
     return UUID(f"00000000-0000-{limits.uuid_version or 4}000-8000-{number:012}")
 
 

@@ -129,7 +129,7 @@ def test_strings_are_safe_inside_html() -> None:
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        # Since Python 3.14, the size of the stack decides how deep the parser gets.
+        # The size of the stack decides how deep the parser gets.
         ("[" * 50_000, ("exceeded max depth", "unexpected EOF")),
         ('{"a":[' + "[]," * 60_000 + "[]]}", "too many values"),
         ("null " * 20_000, "too many values"),

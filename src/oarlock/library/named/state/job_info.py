@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cached_property
 
-from oarlock.caching import cached_property
 from oarlock.library.named.state.job_messages import Listed
 from oarlock.library.named.state.job_queue import History, JobState
 
