@@ -375,7 +375,7 @@ def dotted_names(code: CodeType) -> Iterator[list[str]]:
     """Yield each global that code reads, with the attributes that follow it, as in `settings.fee`."""
     names: list[str] = []
     for each in dis.get_instructions(code):
-        if names and each.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+        if names and each.opname == "LOAD_ATTR":
             names.append(each.argval)
         elif each.opname != "EXTENDED_ARG":
             if names:

@@ -23,7 +23,7 @@ from oarlock.machine.encoding.graph import OBJECT, layout
 _NO_COMMANDS = frozenset({"__init_subclass__", "__class_getitem__", "snapshot", "restore", *CONSTRUCTORS})
 """The methods of a state machine that only run in a command if it calls them by name."""
 _ANNOTATIONS = ("__annotate__", "__annotate_func__")
-"""From Python 3.14, these functions compute a class's annotations. They refer to its whole namespace."""
+"""These functions compute a class's annotations. They refer to its whole namespace."""
 _ITEMS_MAX = 1000
 
 

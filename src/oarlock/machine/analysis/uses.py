@@ -24,14 +24,12 @@ from oarlock.machine.analysis.contents import is_fixed, items_of
 from oarlock.machine.encoding.graph import OBJECT, attributes, layout
 from oarlock.machine.instructions import steps_of
 
-_ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD")
-_LOADS = (*_ATTRIBUTE_LOADS, "LOAD_GLOBAL", "LOAD_DEREF")
+_LOADS = ("LOAD_ATTR", "LOAD_GLOBAL", "LOAD_DEREF")
 _ASSIGNMENTS = ("STORE_ATTR", "DELETE_ATTR")
 _CONSTANTS = ("LOAD_CONST", "LOAD_COMMON_CONSTANT", "LOAD_SMALL_INT")
-_CALLS = ("PRECALL", "CALL")
 _TESTS = (
     *("CONTAINS_OP", "COMPARE_OP", "IS_OP", "UNARY_NOT"),
-    *("CONVERT_VALUE", "FORMAT_VALUE", "FORMAT_SIMPLE", "FORMAT_WITH_SPEC"),
+    *("CONVERT_VALUE", "FORMAT_SIMPLE", "FORMAT_WITH_SPEC"),
 )
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque, Counter, OrderedDict)
 """The containers that a read never changes, unlike a `defaultdict`."""
@@ -90,7 +88,7 @@ def names_in(code: CodeType) -> set[str]:
 def passed_attributes(code: CodeType) -> set[str]:
     """Return the attributes that a function loads but never calls, such as `add` in `submit(Counter.add)`."""
     steps = steps_of(code)
-    calls, loads = _starts_of_calls(steps), [step for step in steps if step.opname in _ATTRIBUTE_LOADS]
+    calls, loads = _starts_of_calls(steps), [step for step in steps if step.opname == "LOAD_ATTR"]
     return {step.argval for step in loads} - {step.argval for step in loads if _start_of(step) in calls}
 
 
@@ -105,7 +103,7 @@ def _start_of(step: dis.Instruction) -> tuple[int | None, int | None] | None:
 
 def attributes_of(code: CodeType, variable: str) -> set[str]:
     """Return the attributes that a function loads directly from a local or global variable."""
-    return set(_attributes(code, _ATTRIBUTE_LOADS, variable))
+    return set(_attributes(code, ["LOAD_ATTR"], variable))
 
 
 def assigned_attributes_of(code: CodeType, variable: str) -> list[str]:
@@ -168,13 +166,13 @@ def references_in(
         path, module, start, steps = "", "", 0, steps_of(code)
         calls = _starts_of_calls(steps)
         for number, step in enumerate(steps):
-            if path and step.opname in _ATTRIBUTE_LOADS:
+            if path and step.opname == "LOAD_ATTR":
                 path += f".{step.argval}"
                 continue
             if step.opname in ("STORE_FAST", "STORE_DEREF"):
                 variables[step.argval] = path  # which is empty, except after an import or for an alias
             elif path:
-                takes_first = step.opname in _CALLS and _follows_next_of_iter(_Place(steps, start))
+                takes_first = step.opname == "CALL" and _follows_next_of_iter(_Place(steps, start))
                 yield Reference(
                     path, _line_of(steps[start]), _start_of(steps[number - 1]) in calls, takes_first
                 )
@@ -210,24 +208,21 @@ def classes_called_in(
     for number, step in enumerate(steps := steps_of(code)):
         cls = scope.get(step.argval) if step.opname == "LOAD_GLOBAL" else None
         if issubclass(type(cls), type) and (call := _call_of(steps[number:])) is not None:
-            keywords = _keywords_of(call, code)
+            keywords = _keywords_of(call, steps)
             yield cls, (call.arg or 0) - len(keywords), keywords, _line_of(step)
 
 
 def _call_of(steps: list[dis.Instruction]) -> dis.Instruction | None:
     """Return the instruction that calls what the first one loads, without `*` or `**`."""
     for step in steps[1:]:
-        if _start_of(step) == _start_of(steps[0]) and step.opname.startswith(("CALL", *_ATTRIBUTE_LOADS)):
+        if _start_of(step) == _start_of(steps[0]) and step.opname.startswith(("CALL", "LOAD_ATTR")):
             return step if step.opname in ("CALL", "CALL_KW") else None
     return None
 
 
-def _keywords_of(call: dis.Instruction, code: CodeType) -> tuple[str, ...]:
+def _keywords_of(call: dis.Instruction, steps: list[dis.Instruction]) -> tuple[str, ...]:
     """Return the names of a call's keyword arguments, which are in the instruction before the call."""
-    earlier = (each for each in dis.get_instructions(code) if each.offset < call.offset)
-    *_, last = (each for each in earlier if each.opname not in ("PRECALL", "EXTENDED_ARG"))
-    has_names = last.opname == "KW_NAMES" or call.opname == "CALL_KW"
-    return tuple(code.co_consts[last.arg or 0]) if has_names else ()
+    return tuple(steps[steps.index(call) - 1].argval) if call.opname == "CALL_KW" else ()
 
 
 def _line_of(step: dis.Instruction) -> int | None:
@@ -245,7 +240,7 @@ def _literal_of(function: _Place) -> str | None:
     while place.step.opname == "LOAD_ATTR":
         place = place.moved(1)
     is_text = place.step.opname in _CONSTANTS and type(place.step.argval) is str
-    return place.step.argval if is_text and _consumer(place)[0].step.opname in _CALLS else None
+    return place.step.argval if is_text and _consumer(place)[0].step.opname == "CALL" else None
 
 
 class Uses:
@@ -304,12 +299,12 @@ class Uses:
     def calls(self, name: str, method: str) -> bool:
         """Whether a method of a value is plainly used, as in `self.free.pop()`."""
         steps = (place.moved(1).step for place in self._loads.get(name, ()))
-        return any(step.opname in _ATTRIBUTE_LOADS and step.argval == method for step in steps)
+        return any(step.opname == "LOAD_ATTR" and step.argval == method for step in steps)
 
     def only_resets(self, name: str) -> bool:
         """Whether the functions do nothing with an attribute but assign it, or call its `clear`."""
         steps = (place.moved(1).step for place in self._loads.get(name, ()))
-        return all(step.opname in _ATTRIBUTE_LOADS and step.argval == "clear" for step in steps)
+        return all(step.opname == "LOAD_ATTR" and step.argval == "clear" for step in steps)
 
     def consults(self, name: str) -> bool:
         """Whether the functions may depend on what a value holds, unlike in `self.bus.publish(event)`."""
@@ -317,9 +312,9 @@ class Uses:
 
 
 def _is_applied_to_self(load: _Place) -> bool:
-    if load.step.opname in _ATTRIBUTE_LOADS and load.moved(-1).step.argval == "self":
+    if load.step.opname == "LOAD_ATTR" and load.moved(-1).step.argval == "self":
         return True
-    return load.moved(1).step.argval == "self" and load.moved(2).step.opname not in _ATTRIBUTE_LOADS
+    return load.moved(1).step.argval == "self" and load.moved(2).step.opname != "LOAD_ATTR"
 
 
 def _has_unique_operand(test: _Place, scope: dict[str, Any]) -> bool:
@@ -356,7 +351,7 @@ def _effect(step: dis.Instruction) -> int:
 
 def _pushed(load: dis.Instruction) -> int:
     """Return how many slots of the stack a load fills: a function that is about to be called may take two."""
-    return _effect(load) + (load.opname in _ATTRIBUTE_LOADS)
+    return _effect(load) + (load.opname == "LOAD_ATTR")
 
 
 def _is_branch(step: dis.Instruction) -> bool:
@@ -377,7 +372,7 @@ def _consumer(place: _Place) -> tuple[_Place, int]:
     while True:
         place = place.moved(1)
         step = place.step
-        pushes = step.opname.startswith(("LOAD_", "PUSH_NULL")) and step.opname not in _ATTRIBUTE_LOADS
+        pushes = step.opname.startswith(("LOAD_", "PUSH_NULL")) and step.opname != "LOAD_ATTR"
         is_last = place.number == len(place.steps) - 1
         if is_last or (not pushes and (not above or above + _effect(step) <= 0 or _is_branch(step))):
             return place, above
@@ -438,23 +433,23 @@ def _is_field_read(load: _Place, owners: list[Any], variables: frozenset[str]) -
 def _is_subscript(place: _Place) -> bool:
     step, before = place.step, place.moved(-1).step
     is_slice = before.opname == "BUILD_SLICE" or isinstance(before.argval, slice)
-    return (step.opname == "BINARY_SUBSCR" or step.argrepr == "[]") and not is_slice
+    return step.argrepr == "[]" and not is_slice
 
 
 def _copies_items(source: _Place, place: _Place, above: int) -> bool:
     """Whether an instruction leaves a container as it is, and passes on only its items."""
     step = place.step
-    if step.opname in _ATTRIBUTE_LOADS:
+    if step.opname == "LOAD_ATTR":
         return step.argval in _READING_METHODS
-    if step.opname in _CALLS and step.arg == 1 and not above:  # as in `len(self.prices)`
+    if step.opname == "CALL" and step.arg == 1 and not above:  # as in `len(self.prices)`
         start = source.moved(-1) if source.step.opname == "LOAD_ATTR" else source
         is_plain, function = start.step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")), start.moved(-1).step
         return is_plain and function.opname == "LOAD_GLOBAL" and function.argval in _READING_FUNCTIONS
-    return step.opname in ("GET_ITER", "BINARY_SUBSCR", "BINARY_SLICE") or _feeds_comprehension(source)
+    return step.opname in ("GET_ITER", "BINARY_SLICE") or _feeds_comprehension(source)
 
 
 def _feeds_comprehension(source: _Place) -> bool:
-    """Whether a comprehension or a generator iterates over a result. Newer Pythons get its iterator later."""
+    """Whether a comprehension or a generator iterates over a result. No `GET_ITER` follows it directly."""
     following = source.moved(1).step
     if following.opname == "LOAD_FAST_AND_CLEAR":
         return True
