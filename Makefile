@@ -8,6 +8,8 @@ READY := $(VENV)/.ready
 JOBS ?= 4
 PYTEST := $(BIN)/python -m pytest --dist worksteal -q -rsfE
 WINDOWS := $(abspath $(VENV))/windows
+# The newest Windows build that can be installed where CI runs. It stands in for 3.15.
+WINDOWS_PYTHON := 3.14
 ifeq ($(shell uname),Darwin)
 # The other tests use /proc, namespaces or several loopback addresses.
 TESTS ?= tests/systems tests/raft tests/wire tests/machine tests/linearizability -m "not mutations"
@@ -71,20 +73,20 @@ test-newest: $(READY) ## Run the tests that depend most on the interpreter, on t
 test-pythons: $(READY) ## Run the first tier on every other supported Python. PYTHONS=3.14t chooses some. Needs micromamba.
 	$(BIN)/python scripts/check_pythons.py --jobs $(JOBS) $(PYTHONS)
 
-# Later versions of Python, cryptography and bcrypt, and all of fastcrc and pydantic, use parts of Windows that Wine 8 lacks.
-# The stand-in for fastcrc uses google-crc32c.
+# tests/systems/wine8 makes up for the parts of Windows that Wine 8 lacks.
 # Python has a directory of its own, because it would read a pyvenv.cfg in the parent directory.
-$(WINDOWS)/.ready: $(READY) tests/systems/fastcrc_stand_in/fastcrc.py
+$(WINDOWS)/.ready: $(READY) tests/systems/wine8/bcryptprimitives.def tests/systems/wine8/sitecustomize.py
 	rm -rf $(WINDOWS)
-	micromamba create --yes --quiet --prefix $(WINDOWS)/python --platform win-64 --channel conda-forge python=3.11
+	micromamba create --yes --quiet --prefix $(WINDOWS)/python --platform win-64 --channel conda-forge python=$(WINDOWS_PYTHON)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --target $(WINDOWS)/python/Lib/site-packages \
-	  --platform win_amd64 --python-version 3.11 --only-binary=:all: cryptography==42.0.8 bcrypt==4.1.3 colorama tzdata \
-	  $$(sed -n '/^# Run-time/,/^# Tests/p' requirements/dev.txt | grep -vE '#|uvloop|crypt|fastcrc') \
-	  $$(grep -E '^(alembic|attrs|django(-tasks|-stubs-ext)?|gevent|google-crc32c|hypothesis|pytest(-asyncio|-timeout)?|pyyaml|sqlalchemy)==' requirements/dev.txt)
-	cp tests/systems/fastcrc_stand_in/fastcrc.py $(WINDOWS)/python/Lib/site-packages
+	  --platform win_amd64 --python-version $(WINDOWS_PYTHON) --only-binary=:all: colorama tzdata \
+	  $$(sed -n '/^# Run-time/,/^# Tests/p' requirements/dev.txt | grep -vE '#|uvloop') \
+	  $$(grep -E '^(alembic|attrs|django|gevent|hypothesis|pytest(-asyncio|-timeout)?|pyyaml|sqlalchemy)==' requirements/dev.txt)
+	$(LD) -m i386pep --shared --entry 0 -o $(WINDOWS)/python/bcryptprimitives.dll tests/systems/wine8/bcryptprimitives.def
+	cp tests/systems/wine8/sitecustomize.py $(WINDOWS)/python/Lib/site-packages
 	@touch $@
 
-windows: $(WINDOWS)/.ready ## Install the Windows build of Python, for scripts/wine-python. Needs micromamba.
+windows: $(WINDOWS)/.ready ## Install the Windows build of Python, for scripts/wine-python. Needs micromamba and binutils.
 
 wine: windows compiled ## Run a short trial on the Windows build of Python. RELEASE=1 runs all portable tests. Needs wine.
 	$(PYTEST) -s tests/systems/wine.py $(if $(RELEASE),tests/systems/wine_kills.py)

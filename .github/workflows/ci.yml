@@ -56,13 +56,9 @@ jobs:
       - run: make demo test
 
   windows:
-    name: Windows, Python ${{ matrix.python }}
+    name: Windows
     runs-on: windows-2025
     timeout-minutes: 60
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"] # Before 3.13, the clock advances in steps of 16 ms.
     steps:
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v7
@@ -71,9 +67,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: >-
-          pip install --constraint requirements/dev.txt --editable . alembic attrs django django-tasks dnspython fsspec
+          pip install --constraint requirements/dev.txt --editable . alembic attrs django dnspython fsspec
           gevent hypothesis pytest pytest-asyncio pytest-timeout sqlalchemy tzdata
       - run: python -m pytest -q -rsfE "@tests/systems/windows_release.txt"
         env:
