@@ -252,9 +252,11 @@ class Part:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("how", ["logger", "file", "queue", "waiting", "finalizer"])
-def test_the_exception_ends_a_loop_and_leaves_no_lock_held(how: str, tmp_path: Path) -> None:
+def test_the_exception_ends_a_loop_and_leaves_no_lock_held(
+    how: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "unraisablehook", bool)  # The hook of pytest fails if it is interrupted.
     jobs: queue.Queue[int] = queue.Queue()
     logger, handler, never = logging.Logger("own"), logging.FileHandler(tmp_path / "log"), threading.Event()
     logger.addHandler(handler)
