@@ -1,5 +1,6 @@
 # Every target sets up what it needs in .venv and is quick when that is already there.
 PYTHON ?= python3
+PYTHON_VERSION := $(shell cat .python-version)
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
@@ -7,6 +8,7 @@ READY := $(VENV)/.ready
 # More workers than two cores can run, because tests with real processes spend much of their time waiting.
 JOBS ?= 4
 PYTEST := $(BIN)/python -m pytest --dist worksteal -q -rsfE
+FREE_THREADED := $(VENV)/free-threaded
 WINDOWS := $(abspath $(VENV))/windows
 # The newest Windows build that can be installed where CI runs. It stands in for 3.15.
 WINDOWS_PYTHON := 3.14
@@ -19,19 +21,25 @@ endif
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all test-newest test-pythons windows wine celery airflow mutations coverage timings types check package images bench sim site site-check proto clean
+.PHONY: help setup compiled demo lint quick test test-faults test-peers test-all test-free-threaded windows wine celery airflow mutations coverage timings types check package images bench sim site site-check proto clean
 
 help: ## Show the targets.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: $(READY) ## Create .venv with the pinned development environment.
 
+# `$(call require_python,INTERPRETER,ADVICE)` fails on an older Python, where pip would only blame some pinned package.
+require_python = $(1) -c 'import sys; sys.version_info >= tuple(map(int, "$(PYTHON_VERSION)".split("."))) or \
+  sys.exit("Oarlock needs Python $(PYTHON_VERSION) or later, but $(1) is Python " + sys.version.split()[0] + ". $(2)")'
+
 # An existing environment keeps its interpreter: creating it again with another one would mix the two.
 $(BIN)/pip:
+	@$(call require_python,$(PYTHON),Name another one: make PYTHON=python$(PYTHON_VERSION) $(MAKECMDGOALS))
 	$(PYTHON) -m venv --clear $(VENV)
 
 # The demo needs only the package and its dependencies.
 $(INSTALLED): pyproject.toml requirements/dev.txt | $(BIN)/pip
+	@$(call require_python,$(BIN)/python,Delete $(VENV) and try again.)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint requirements/dev.txt --editable .
 	@touch $@
 
@@ -67,11 +75,19 @@ test-peers: compiled ## Run the tests with etcd, earlier releases, a browser, na
 test-all: compiled ## Run the three tiers above together. RELEASE=1 adds the lengthy tests.
 	$(PYTEST) -n $(JOBS) --durations 30 --tier first --tier faults --tier peers $(if $(RELEASE)$(NIGHTLY),--tier lengthy)
 
-test-newest: $(READY) ## Run the tests that depend most on the interpreter, on the newest and a free-threaded Python. Needs micromamba.
-	$(BIN)/python scripts/check_pythons.py --short
+# The omitted packages are tools that no test imports, or have no wheel for a free-threaded Python.
+$(FREE_THREADED)/.ready: pyproject.toml requirements/dev.txt | $(BIN)/pip
+	python$(PYTHON_VERSION)t -m venv --clear $(FREE_THREADED)
+	grep -vE '^(aetcd|basedpyright|codespell|gevent|google-crc32c|grpcio(-tools)?|mypy-protobuf|pre-commit|ruff|twine|uv)==' \
+	  requirements/dev.txt >$(FREE_THREADED)/requirements.txt
+	$(FREE_THREADED)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile \
+	  -r $(FREE_THREADED)/requirements.txt --editable .
+	@touch $@
 
-test-pythons: $(READY) ## Run the first tier on every other supported Python. PYTHONS=3.14t chooses some. Needs micromamba.
-	$(BIN)/python scripts/check_pythons.py --jobs $(JOBS) $(PYTHONS)
+# Without PYTHON_GIL=0, importing an extension such as lmdb would turn the GIL on.
+test-free-threaded: $(FREE_THREADED)/.ready ## Run the library's part of the first tier without the GIL. Needs python3.15t.
+	PYTHON_GIL=0 $(FREE_THREADED)/bin/python -m pytest --dist worksteal -q -rsfE -n $(JOBS) \
+	  $(or $(TESTS),--tier first $(addprefix --ignore=tests/,cli/etcd client compat integration lab rpc server))
 
 # tests/systems/wine8 makes up for the parts of Windows that Wine 8 lacks.
 # Python has a directory of its own, because it would read a pyvenv.cfg in the parent directory.
@@ -116,7 +132,7 @@ check: lint types ## Lint, types (of the guides' programs, too), layering.
 package: $(READY) ## Build the wheel, and try it with the newest and the lowest dependencies. RELEASE=1 also runs the tests on it.
 	$(BIN)/python scripts/check_package.py $(if $(RELEASE),--full)
 
-images: ## Build the images of deploy/, and run their programs. Needs root, buildah and debootstrap.
+images: ## Build the images of deploy/, and run their programs. Needs root, buildah, debootstrap and micromamba.
 	scripts/check_images.sh
 
 bench: $(READY) ## Compare the library with PostgreSQL, hashicorp/raft and PySyncObj, ready members with Redis, and the server with etcd.

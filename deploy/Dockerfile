@@ -4,12 +4,12 @@
 #   serve --data-dir /data --listen-client-urls http://0.0.0.0:2379 --host-whitelist 127.0.0.1,localhost
 # For a ready member, mount its file, and give these:
 #   replica serve --config /run/secrets/member.toml --data-dir /data --monitor http://0.0.0.0:7201
-FROM python:3.12-slim AS build
+FROM python:3.15-slim AS build
 COPY pyproject.toml README.md LICENSE /source/
 COPY src /source/src
 RUN python -m venv /opt/oarlock && /opt/oarlock/bin/pip install --no-cache-dir /source
 
-FROM python:3.12-slim
+FROM python:3.15-slim
 COPY --from=build /opt/oarlock /opt/oarlock
 RUN useradd --system --uid 999 oarlock && install --directory --owner oarlock /data
 USER oarlock

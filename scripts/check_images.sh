@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
-# Builds the images of deploy/, and runs their default commands as the image's user. Needs root, buildah, debootstrap
-# and iproute2, but no container engine and no registry: Debian with its own Python stands in for the base image.
+# Builds the images of deploy/, and runs their default commands as the image's user. Needs root, buildah, debootstrap,
+# iproute2 and micromamba, but no container engine and no registry: Debian with conda-forge's Python stands in for the
+# base image.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 for program in buildah debootstrap ip unshare; do
   command -v $program >/dev/null || { echo "$program is missing: apt-get install buildah debootstrap iproute2" >&2; exit 2; }
 done
+command -v micromamba >/dev/null || { echo "micromamba is missing, which installs Python: put it on the PATH" >&2; exit 2; }
 [ "$(id -u)" = 0 ] || { echo "debootstrap needs root: run sudo make images" >&2; exit 2; }
 
 work=$(mktemp -d)
@@ -19,13 +21,15 @@ make_base() {
   local container root file
   container=$("${buildah[@]}" from scratch)
   root=$("${buildah[@]}" mount "$container")
-  unshare --mount debootstrap --variant=minbase --include=python3-venv,python-is-python3 bookworm "$root" | tail -n 1
+  unshare --mount debootstrap --variant=minbase bookworm "$root" | tail -n 1
   rm -r "$root/var/cache/apt/archives"
+  micromamba create --yes --quiet --always-copy --prefix "$root/opt/python" --relocate-prefix /opt/python \
+    --override-channels --channel conda-forge "python=$(cat .python-version)"
   # pip has to reach the package index in the same way as on this host.
   for file in /etc/pip.conf /etc/ssl/certs/ca-certificates.crt; do
-    [ ! -f $file ] || cp $file "$root$file"
+    [ ! -f $file ] || install -D --mode 644 $file "$root$file"
   done
-  "${buildah[@]}" config --env PATH=/usr/sbin:/usr/bin "$container"
+  "${buildah[@]}" config --env PATH=/opt/python/bin:/usr/sbin:/usr/bin "$container"
   "${buildah[@]}" commit --quiet --rm "$container" "$(awk '$1 == "FROM" {print $2; exit}' deploy/Dockerfile)"
 }
 

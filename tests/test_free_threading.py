@@ -1,4 +1,4 @@
-"""Oarlock copes with two habits of free-threaded Python, on which `make test-newest` runs these tests.
+"""Oarlock copes with two habits of free-threaded Python, on which `make test-free-threaded` runs these tests.
 
 There, only the thread that has created an object frees it, and a thread inherits the context of its starter.
 """
@@ -6,6 +6,8 @@ There, only the thread that has created an object frees it, and a thread inherit
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
@@ -41,6 +43,14 @@ async def test_a_stop_keeps_a_database_whose_statements_belong_to_sleeping_threa
             assert await replica.query(Bank.last_id) == 1
             assert (await asyncio.wrap_future(sleeper.submit(replica.peek, Bank.balances)))["ann"] == 995
     assert kept(tmp_path) is not None
+
+
+@pytest.mark.processes
+def test_the_other_tests_pass_if_threads_inherit_the_context() -> None:
+    """A Python with the GIL has that habit as an option. Without it, the tests of contexts cannot fail."""
+    python = [sys.executable, "-X", "thread_inherit_context=1"]
+    options = ["-q", "-p", "no:cacheprovider", "-m", "not processes and not slow"]
+    subprocess.run([*python, "-m", "pytest", *options, __file__], check=True, timeout=4 * PATIENCE)
 
 
 def test_a_thread_of_oarlock_has_nothing_of_the_call_that_has_started_it() -> None:

@@ -1,4 +1,4 @@
-# Checks every change on each supported version of Python, with fixed seeds.
+# Checks every change, with fixed seeds.
 name: CI
 
 on:
@@ -15,31 +15,33 @@ concurrency:
 
 jobs:
   test:
-    name: Python ${{ matrix.python }}, ${{ matrix.targets }}
+    name: Linux, ${{ matrix.targets }}
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
-        targets: [check test package]
-        # The other tiers take long, and depend little on the version of Python.
-        include:
-          - { python: "3.11", targets: test-faults }
-          - { python: "3.11", targets: test-peers }
-          - { python: "3.11", targets: mutations test-newest }
-          - { python: "3.11", targets: test-pythons }
+        targets: [check test package, test-faults, test-peers, mutations]
     steps:
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # tests run earlier releases from the history
           persist-credentials: false
       - uses: ./.github/actions/prepare
-        with:
-          python: ${{ matrix.python }}
       - run: .ci/run ${{ matrix.targets }}
-        env:
-          PYTHONS: 3.14t # The matrix has the other versions.
+
+  free-threaded:
+    name: Free-threaded Python
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: 3.15t
+      - run: make test-free-threaded
 
   macos:
     name: macOS
@@ -52,7 +54,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
+          python-version-file: .python-version
       - run: make demo test
 
   windows:

@@ -16,7 +16,7 @@ concurrency:
 
 jobs:
   build:
-    runs-on: ubuntu-latest  # has npm and Chromium
+    runs-on: ubuntu-latest  # has Chromium
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v7
@@ -24,7 +24,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: make site-check
       - uses: actions/upload-pages-artifact@v5
         with:

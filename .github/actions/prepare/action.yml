@@ -1,17 +1,16 @@
 name: Prepare the runner
-description: Installs Python and micromamba, and allows the namespaces that some tests create.
-inputs:
-  python:
-    description: The version of Python.
-    default: "3.11"
+description: Installs Python, Node.js and micromamba, and allows the namespaces that some tests create.
 runs:
   using: composite
   steps:
     - uses: actions/setup-python@v6
       with:
-        python-version: ${{ inputs.python }}
+        python-version-file: .python-version
         cache: pip
         cache-dependency-path: requirements/*.txt
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 26
     - uses: mamba-org/setup-micromamba@v2 # .ci/run installs kube-apiserver with it
       with:
         init-shell: none
