@@ -30,8 +30,7 @@ ROOT = Path(__file__).resolve().parent.parent
 DEVELOPMENT_PACKAGES = Path(sysconfig.get_path("purelib"))
 LIGHT = ("msgspec", "fastcrc")
 """The only dependencies of `Replica`, the batteries and `storm`, as listed in docs/guide/install.md."""
-EXTRAS = ("backups", "celery", "discovery", "django", "flask", "sqlalchemy")
-IS_OLDEST_PYTHON = sys.version_info[:2] == (3, 11)
+EXTRAS = ("backups", "celery", "discovery", "django", "flask", "pydantic", "sqlalchemy")
 INDEPENDENT = ("lab", "linearizability", "model", "raft", "runtime", "sim", "test_architecture.py")
 """The lanes leave out these tests, whose code uses a dependency only in ways that the others cover."""
 FOREIGN_STUBS = ("integration/test_clients.py",)
@@ -214,14 +213,11 @@ def check_newest(wheel: Path, directory: Path, *, is_full: bool) -> None:
     install(python, f"{wheel}[{','.join(EXTRAS)}]")
     newer = versions_in(packages_of(python)) - versions_in(DEVELOPMENT_PACKAGES)
     print("Versions that the development environment lacks:", ", ".join(sorted(newer)) or "none")
-    if newer or not IS_OLDEST_PYTHON:  # On a later Python, no other lane runs the tests on the wheel.
+    if newer:
         run_tests(python)
 
 
 def check_lowest(wheel: Path, directory: Path, *, is_full: bool) -> None:
-    if not IS_OLDEST_PYTHON:
-        print("The lowest dependencies have wheels only for Python 3.11, so they are not tested here.")
-        return
     python = new_environment(directory / "lowest")
     install(python, "--only-binary=:all:", wheel, *lowest_versions())
     try_server(python, directory)

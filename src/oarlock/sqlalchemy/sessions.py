@@ -187,8 +187,7 @@ def _end_transaction(session: Session, use: _Use) -> None:
 
 def _close(session: Session) -> None:
     kept_objects.note_detaching(session)
-    # SQLAlchemy 2.0.22 has added `reset`, and an option that makes `close` final.
-    getattr(session, "reset", session.close)()
+    session.reset()  # An option of the session can make `close` final.
 
 
 def _mark(session: Session, use: _Use) -> _Mark:

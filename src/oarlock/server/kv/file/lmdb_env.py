@@ -12,7 +12,7 @@ import os
 import shutil
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 import lmdb
 
@@ -29,8 +29,6 @@ INITIAL_MAP_BYTES = 4 << 20
 MAX_TABLES = 16
 """Maximum number of LMDB tables, with a margin because unused handles cost nothing."""
 
-_ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
-"""Pins LMDB 0.9 regardless of LMDB_DEFAULT_LIB_VERSION, because snapshots use its file format."""
 _FILL_CHUNK_BYTES = 1 << 20
 _READAHEAD_BYTES = 128 << 10
 """Linux truncates POSIX_FADV_WILLNEED to the readahead limit, which is usually at least this size."""
@@ -85,7 +83,8 @@ def open_at(path: Path, map_bytes: int = INITIAL_MAP_BYTES) -> lmdb.Environment:
                 writemap=not (kind in COPY_ON_WRITE or is_remote(kind)),
                 max_spare_txns=2,
                 mode=0o600,
-                **_ENGINE,
+                # Snapshots use the file format of LMDB 0.9, whatever LMDB_DEFAULT_LIB_VERSION says.
+                lib_version=0,
             )
             on_failure.callback(env.close)
             reserve(file, size)  # after opening: LMDB takes any non-empty file for an existing store
