@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
+from collections.abc import Callable
 from importlib import import_module
 
 import pytest
@@ -118,6 +120,22 @@ class Bank(oarlock.StateMachine):
 """
 
 
+@pytest.fixture
+def identity(tmp_path, monkeypatch) -> Callable[[str], BuildIdentity]:
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+
+    def identify(source: str) -> BuildIdentity:
+        (tmp_path / "edited_bank.py").write_bytes(source.encode())
+        try:
+            adapter = MachineAdapter(import_module("edited_bank").Bank())
+            return identify_build(default_build(adapter), adapter, survey_code(adapter))
+        finally:
+            del sys.modules["edited_bank"]
+
+    return identify
+
+
 @pytest.mark.parametrize(
     ("old", "new", "difference"),
     [
@@ -143,20 +161,108 @@ class Bank(oarlock.StateMachine):
         ("(oarlock.StateMachine)", "(oarlock.StateMachine, version=2)", "a declaration of the class"),
     ],
 )
-def test_what_makes_another_automatic_build(tmp_path, monkeypatch, old, new, difference) -> None:
+def test_what_makes_another_automatic_build(identity, old, new, difference) -> None:
+    before, after = identity(BANK), identity(BANK.replace(old, new))
+    assert (after.difference(before.checksums) if after.build != before.build else "") == difference
+
+
+SMALL_BANK = """
+import collections, enum, oarlock, pydantic, re, types
+from typing import Annotated
+{outside}
+
+class Bank(oarlock.StateMachine):
+    total: int = 0
+
+    @oarlock.command
+    def pay(self, key: str, order: globals().get("Order", str)) -> object:
+        {inside}
+"""
+ORDER = "class Order(pydantic.BaseModel):\n  item: "
+
+
+@pytest.mark.parametrize(
+    ("outside", "inside"),
+    [
+        ("", "return <1|2>"),
+        ("", "return <all|any>(each for each in key)"),
+        ("", "return t'{key!<r|s>}'.interpolations[0].conversion"),
+        ("", "try:\n  int(key)\n<  return key[0]\nexcept: return|except: return\nreturn key[0]>"),
+        ("def a(): return <1|2>\ndef b(): return <2|1>", "return a() - b()"),
+        ("def less(<a, b|b, a>): return <a - b|b - a>", "return less(a=2, b=1)"),
+        ("FEES = frozendict(a=<1|2>)", "return FEES[key]"),
+        ("FEES = {'a': frozendict(b=lambda: <1|2>)}", "return FEES[key][key]()"),
+        ("FEES = types.MappingProxyType({'a': <1|2>})", "return FEES[key]"),
+        ("fees = collections.Counter(a=<1|2>)", "return fees[key]"),
+        ("rules = {'a': (max, re.compile('<a|b>'))}", "return rules[key][1].pattern"),
+        ("FEE = <1|2>\nrules = {'a': lambda: FEE}", "return rules[key]()"),
+        ("def flat(fee): return lambda: fee\nrules = {'a': flat(<1|2>)}", "return rules[key]()"),
+        ("FEE = <1|2>\nclass Rule:\n  def fee(self): return FEE\nrule = Rule()", "return rule.fee()"),
+        (
+            "class Zone(enum.Enum):\n  A = 1\n  @enum.property\n  def fee(self): return <1|2>",
+            "return Zone.A.fee",
+        ),
+        (ORDER + "Annotated[str, pydantic.StringConstraints(to_lower=<True|False>)]", "pass"),
+        (ORDER + "list[Annotated[str, pydantic.Field(pattern='<a|b>')]]", "pass"),
+        (ORDER + "Annotated[int, pydantic.AfterValidator(lambda n: n + <1|2>)] | None", "pass"),
+    ],
+)
+def test_the_automatic_build_sees_an_edit(identity, outside, inside) -> None:
+    """`<old|new>` marks the edit."""
+    source = SMALL_BANK.format(outside=outside, inside=inside.replace("\n", "\n" + 8 * " "))
+    before, after = (re.sub(r"<([^<>|]*)\|([^<>]*)>", side, source) for side in (r"\1", r"\2"))
+    assert identity(before).build == identity(before).build != identity(after).build
+
+
+def test_a_constant_that_only_runs_outside_commands_may_differ_between_hosts(identity) -> None:
+    outside = (
+        "HOST = 'a'\nclass Mailer:\n  def __init__(self): self.sender = HOST\n  def send(self): pass\n"
+        f"mailer = Mailer()\n{ORDER}str\n  def is_local(self): return self.item == HOST"
+    )
+    source = SMALL_BANK.format(outside=outside, inside="mailer.send()")
+    assert identity(source).build == identity(source.replace("'a'", "'b'")).build
+
+
+@pytest.mark.parametrize("name", [AUTOMATIC, "1"])
+@pytest.mark.parametrize(
+    ("outside", "price"),
+    [
+        ("lazy from kiosk.prices import PRICE", "PRICE"),
+        ("lazy import kiosk.prices", "kiosk.prices.PRICE"),
+        ("lazy from kiosk import prices", "prices.PRICE"),
+        ("import kiosk", "kiosk.price()"),
+    ],
+)
+def test_a_build_covers_a_lazy_import_whether_or_not_it_has_run(tmp_path, monkeypatch, name, outside, price):
+    (package := tmp_path / "kiosk").mkdir()
+    (package / "__init__.py").write_text("lazy from kiosk.prices import price")
+    outside += "\nlazy import optional_dependency\nlazy import kiosk.reports"
+    inside = f"self.total += optional_dependency.PRICE if self.total else {price}"
+    (package / "shop.py").write_text(SHOP.format(outside=outside, inside=inside))
+    (package / "reports.py").touch()
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
 
-    def identity(source: str) -> BuildIdentity:
-        (tmp_path / "edited_bank.py").write_bytes(source.encode())
+    def build(price: int, *, has_run: bool = False):
+        (package / "prices.py").write_text(f"PRICE = {price}\ndef price(): return PRICE")
         try:
-            adapter = MachineAdapter(import_module("edited_bank").Bank())
-            return identify_build(default_build(adapter), adapter, survey_code(adapter))
+            shop = import_module("kiosk.shop").Shop
+            if has_run:
+                shop().sell()
+            own = CheckedMachine(MachineAdapter(shop()), None, build=name).tracker.own
+            assert "kiosk.reports" not in sys.modules, "no command uses it"
+            return own
         finally:
-            del sys.modules["edited_bank"]
+            for each in ("kiosk", "kiosk.shop", "kiosk.prices"):
+                sys.modules.pop(each, None)
 
-    before, after = identity(BANK), identity(BANK.replace(old, new))
-    assert (after.difference(before.checksums) if after.build != before.build else "") == difference
+    assert build(1) == build(1, has_run=True) != build(2)
+
+
+def test_a_frozendict_is_a_setting(identity) -> None:
+    source = BANK.replace('{"oar": 5}', "frozendict(oar=5)")
+    edited = identity(source.replace("oar=5", "oar=6"))
+    assert edited.difference(identity(source).checksums) == "the setting prices"
 
 
 @pytest.mark.processes

@@ -9,6 +9,7 @@ import re
 import time
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
+from importlib.util import module_from_spec, spec_from_file_location
 from random import choice
 from uuid import UUID, uuid4
 
@@ -247,6 +248,31 @@ def test_each_certain_way_to_a_source_is_refused() -> None:
         "by_pop": "the order of the set spare",
         "by_first": "the order of the set free",
     }
+
+
+LAZY = """
+import oarlock
+lazy import time
+lazy from uuid import uuid4
+lazy from tests.library.consistency.test_randomness_in_commands import Ticket, new_id
+
+class Lazy(oarlock.StateMachine):
+    @oarlock.command
+    def by_module(self) -> None: time.time()
+    @oarlock.command
+    def by_name(self) -> None: uuid4()
+    @oarlock.command
+    def by_function(self) -> None: new_id()
+    @oarlock.command
+    def by_factory(self) -> None: Ticket(seat="a")
+"""
+
+
+def test_a_source_behind_a_lazy_import_is_refused(tmp_path) -> None:
+    (file := tmp_path / "lazy_shop.py").write_text(LAZY)
+    spec = spec_from_file_location("lazy_shop", file)
+    spec.loader.exec_module(module := module_from_spec(spec))
+    assert sorted(refused_commands(module.Lazy())) == ["by_factory", "by_function", "by_module", "by_name"]
 
 
 def test_the_refusal_names_the_part_and_the_line() -> None:

@@ -106,7 +106,7 @@ async def test_an_edit_takes_effect_on_all_members_at_once(shops) -> None:
     assert [await deposit(shops[name]) for name in "abc"] == [100, 200, 300]
     assert build_of(shops["a"]).difference == "the command deposit"
     with pytest.raises(oarlock.Busy, match=r"balance is out of date .* differs in the command deposit"):
-        shops["a"].machine.balance  # noqa: B018
+        await until(lambda: shops["a"].machine.balance != 0)  # It may not have heard of the commits yet.
     await shops.deploy("b", bank(fee=1), build=None)
     assert [await deposit(shops[name]) for name in "abc"] == [399, 498, 597]
     await shops["a"].wait_for_leader()

@@ -157,7 +157,7 @@ for machine in Till(), Books():
         bodies = code_identity.command_bodies(adapter) if adapter.executor else {}
     for sums in code.commands, code.logic, bodies:
         print({name: each for name, each in sums.items() if name in vars(type(machine))})
-    print(identify_build("one", adapter, found))
+    print(identify_build("one", adapter, found)[:2])
 """
 
 

@@ -19,7 +19,7 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from oarlock.library.source_code import code_of, is_program, source_modules
-from oarlock.library.versions.code_identity import Survey, settings_of, text_of
+from oarlock.library.versions.code_identity import Survey, settings_of
 from oarlock.library.versions.indirect_code import reached_by_commands
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import file_of, globals_of, is_installed, package_of
@@ -92,7 +92,12 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
 def _automatic_build(adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     schema, declared = adapter.schema, adapter.commands.declared
     commands: dict[str, object] = {
-        name: (logic, _stable(schema.parameters.get(name, [])), _stable(schema.results.get(name, [])))
+        name: (
+            logic,
+            survey.details[name],
+            _stable(schema.parameters.get(name, [])),
+            _stable(schema.results.get(name, [])),
+        )
         for name, logic in survey.code.logic.items()
         if runs_application(name)
     }
@@ -101,9 +106,9 @@ def _automatic_build(adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     inputs["the default of a field"] = survey.defaults
     inputs |= {f"the setting {name}": each for name, each in settings_of(adapter)}
     with suppress(Exception):  # Looking at an object can run any code of its class.
-        functions, inputs["a table, an enum or a global setting"] = reached_by_commands(adapter)
-        indirect = {*map(text_of, functions)} - survey.named_functions
-        inputs["a function that commands call indirectly"] = sorted(indirect)
+        functions, values = reached_by_commands(adapter, survey.named_functions)
+        inputs["a table, an enum or a global setting"] = values
+        inputs["a function that commands call indirectly"] = functions
     declarations: dict[str, object] = {
         "the type of the state": {path: _stable(each) for path, each in schema.state.items()},
         "a declaration of the class": (declared.version, schema.retired, sorted(declared.skip)),

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, NamedTuple
 from zlib import crc32
 
@@ -31,6 +31,7 @@ from oarlock.library.versions.code_walk import (
 from oarlock.library.versions.validation import validation_in
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import describe, file_of, is_known_library, package_of
+from oarlock.machine.analysis.lazy_imports import run_lazy_imports
 from oarlock.machine.analysis.reach import default_factories
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.direct_calls import transparent_wrappers
@@ -95,9 +96,11 @@ class Survey(NamedTuple):
     bytecode: int = 0
     """A checksum of all commands that no setting and no named constant changes."""
     named_functions: frozenset[str] = frozenset()
-    """The `text_of` each function that `Code.logic` covers."""
+    """The `detail_of` each function that `Code.logic` covers."""
     defaults: int = 0
     """A checksum of the constant defaults of all records' fields."""
+    details: Mapping[str, int] = MappingProxyType({})
+    """For each command, a checksum of the `detail_of` its functions."""
 
 
 def survey_code(adapter: MachineAdapter) -> Survey:
@@ -126,6 +129,7 @@ def survey_code(adapter: MachineAdapter) -> Survey:
         logic={name: sums[root] for name, root in logic_roots.items()},
     )
     logical = set_of([*logic_roots.values(), *upgrade_roots])
+    details = _checksums(found, _detail_of, logic_roots.values())
     return Survey(
         code,
         crc32(msgspec.msgpack.encode([(version, sums[root]) for root, version in upgrade_roots.items()])),
@@ -133,8 +137,9 @@ def survey_code(adapter: MachineAdapter) -> Survey:
         _bodies(found, body_roots),
         crc32(ascii((sorted(sums[root] for root in validator_roots), constraints)).encode()),
         crc32(ascii(sorted(_checksums(found, _body_of, logic_roots.values()).values())).encode()),
-        frozenset(each.text for each in found if isinstance(each, _Bytecode) and found[each] & logical),
+        frozenset(each.detail for each in found if isinstance(each, _Bytecode) and found[each] & logical),
         crc32(ascii(sorted(_constant_defaults(reach.classes))).encode()),
+        {name: details[root] for name, root in logic_roots.items()},
     )
 
 
@@ -199,6 +204,8 @@ class _Bytecode(NamedTuple):
     """The globals and attributes that it uses."""
     functions: frozenset[str]
     """Its own name, and those of the inner functions."""
+    detail: str
+    """Like `text`, with the function's name, its parameters' names, and the extent of each `try` block."""
 
 
 class _Library(NamedTuple):
@@ -219,6 +226,10 @@ def _body_of(finding: _Finding) -> str | None:
     if isinstance(finding, _Bytecode):
         return _READS_VERSION if _READS_VERSION in finding.names else finding.body
     return finding.version if isinstance(finding, _Library) else None
+
+
+def _detail_of(finding: _Finding) -> str | None:
+    return finding.detail if isinstance(finding, _Bytecode) else None
 
 
 def _names_in(found: Mapping[_Finding, int], roots: int) -> set[str]:
@@ -258,6 +269,7 @@ class _Reach:
         self.classes = [each for each in dict.fromkeys(classes) if self._is_own(each.__module__)]
         self._start: list[Only] = []
         self._logic_roots = 0
+        self._has_imported = False
         self._bytecodes: dict[CodeType, _Bytecode] = {}
         self._scopes: dict[int, list[Link]] = {}
         """The links to the scopes of classes and state machines, by the identity of those."""
@@ -288,7 +300,10 @@ class _Reach:
         """Return the code and the data that the roots may use."""
         common: list[Link] = [Names(["__post_init__", "model_post_init"])]
         common += [link for each in self.classes for link in self._scopes_of(each)]
-        return walk([Only(set_of(range(len(self._start))), common), *self._start], self._links)
+        self._has_imported = False
+        found = walk([Only(set_of(range(len(self._start))), common), *self._start], self._links)
+        # The walk may have read a module before a lazy import has added a name to it.
+        return self.follow() if self._has_imported else found
 
     def _links(self, found: Value | Definition) -> Iterator[Link]:
         name, value = found.name, found.value
@@ -318,6 +333,7 @@ class _Reach:
             yield from self._scopes_of(value)
             yield from self._constructors(value)
         else:
+            self._has_imported |= run_lazy_imports(value)
             if (code := value.__code__) not in self._bytecodes:
                 self._bytecodes[code] = _read(code)
             yield from _links_of_function(value, self._bytecodes[code])
@@ -366,9 +382,9 @@ def _links_of_function(function: FunctionType, bytecode: _Bytecode) -> Iterator[
             yield Value(name, object if name == "__class__" else cell.cell_contents)
 
 
-def text_of(function: FunctionType) -> str:
+def detail_of(function: FunctionType) -> str:
     """Return a checksum of a function's bytecode."""
-    return _read(function.__code__).text
+    return _read(function.__code__).detail
 
 
 def dotted_names(code: CodeType) -> Iterator[list[str]]:
@@ -387,6 +403,8 @@ def _read(code: CodeType) -> _Bytecode:
     steps: list[tuple[str, Any]] = []
     body_steps: list[tuple[str, Any]] = []
     names, functions, shared = {*code.co_names}, {code.co_name}, (*code.co_cellvars, *code.co_freevars)
+    parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+    details: list[object] = [code.co_qualname, parameters, code.co_exceptiontable]
     for each in dis.get_instructions(code):
         argument = in_body = each.arg if each.opcode in _LOCALS else each.argval
         if isinstance(argument, CodeType):
@@ -394,6 +412,7 @@ def _read(code: CodeType) -> _Bytecode:
             argument, in_body = inner.text, inner.body
             names |= inner.names
             functions |= inner.functions
+            details.append(inner.detail)
         elif type(argument) is frozenset:
             argument = in_body = sorted(map(repr, argument))
         elif shared and each.opcode in _VARIABLES and each.argval in shared:
@@ -402,7 +421,8 @@ def _read(code: CodeType) -> _Bytecode:
         body_steps.append((each.opname, in_body))
     text = str(crc32(ascii(steps).encode()))
     body = text if body_steps == steps else str(crc32(ascii(body_steps).encode()))
-    return _Bytecode(text, body, frozenset(names), frozenset(functions))
+    detail = str(crc32(ascii([text, *details]).encode()))
+    return _Bytecode(text, body, frozenset(names), frozenset(functions), detail)
 
 
 def _is_generated(value: Any) -> bool:

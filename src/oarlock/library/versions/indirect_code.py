@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict, defaultdict
-from collections.abc import Iterator
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -11,12 +11,21 @@ from enum import Enum, EnumType
 from fractions import Fraction
 from functools import partial
 from inspect import getattr_static
-from types import FunctionType, MemberDescriptorType, ModuleType
+from re import Pattern
+from types import BuiltinFunctionType, FunctionType, MappingProxyType, MemberDescriptorType, ModuleType
 from typing import Any, get_args, get_type_hints
 
-from oarlock.library.versions.code_identity import dotted_names
+from oarlock.library.versions.code_identity import detail_of, dotted_names
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.analysis.contents import Program, globals_of, is_known_library, is_machine, walk
+from oarlock.machine.analysis.contents import (
+    FrozenDict,
+    Program,
+    Sentinel,
+    globals_of,
+    is_known_library,
+    is_machine,
+    walk,
+)
 from oarlock.machine.analysis.reach import Reach
 from oarlock.machine.analysis.uses import CONSTRUCTORS, codes_in
 from oarlock.machine.direct_calls import original_function
@@ -25,15 +34,21 @@ from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.encoding.records import Style, style_of
 from oarlock.machine.snapshots.settings import COMMANDS, checksum_of, methods_of
 
-_TABLES = (tuple, frozenset, list, set, dict, defaultdict, OrderedDict)
-_SCALARS = (*ATOMS, Decimal, Fraction, Enum, date, time, timedelta)
+_MAPS = (dict, FrozenDict, MappingProxyType, defaultdict, OrderedDict, Counter)
+_TABLES = (tuple, frozenset, list, set, deque, *_MAPS)
+_SCALARS = (*ATOMS, Decimal, Fraction, Enum, date, time, timedelta, range, Pattern)
+_NAMED = (FunctionType, BuiltinFunctionType, type, Sentinel)
+"""In a table, these count by their names."""
 _MISSING = object()
 
 
-def reached_by_commands(adapter: MachineAdapter) -> tuple[list[FunctionType], list[str]]:
-    """Return the functions that commands may call, and sorted texts for the plain values that they read.
+def reached_by_commands(adapter: MachineAdapter, named: Container[str]) -> tuple[list[str], list[str]]:
+    """Return sorted texts for the functions that commands may call, and for the plain values that they read.
 
     An object does not count as a whole, because one that holds a program's settings differs between hosts.
+
+    Args:
+        named: The `detail_of` the functions that are left out, together with their constants.
     """
     machines = [adapter.backend.machine, *adapter.parts]
     roots = [method for each in machines for method in methods_of(each, COMMANDS)]
@@ -48,32 +63,67 @@ def reached_by_commands(adapter: MachineAdapter) -> tuple[list[FunctionType], li
     tables = [*reach.data, *((each.__name__, _values_of(each)) for each in enums)]
     tables += [(name, (each.args, each.keywords)) for name, each in reach.data if type(each) is partial]
     functions = [each for each in reach.functions if each not in own]
+    names = {name for each in functions for code in codes_in(each.__code__) for name in code.co_names}
     if not adapter.backend.is_derived:  # Otherwise, the snapshots know which attributes are settings.
-        names = {name for each in functions for code in codes_in(each.__code__) for name in code.co_names}
         tables += [each for each in attributes(machines[0]).items() if each[0] in names]
     values = [each for each in tables if type(each[1]) in _TABLES]
-    values += [each for function in functions for each in _attributes_read_by(function)]
+    indirect = {each: detail for each in functions if (detail := detail_of(each)) not in named}
+    for function in functions:
+        with_constants = function in indirect and _is_likely_to_run(function, names)
+        values += _values_read_by(function, with_constants=with_constants)
     distinct = {(name, id(value)): value for name, value in values}  # Many functions may name a large table.
-    plain = [(name, value) for (name, _), value in distinct.items() if _is_plain(value)]
-    return functions, sorted({f"{name}={checksum_of(value)}" for name, value in plain})
+    readable = [(name, _without_proxies(value)) for (name, _), value in distinct.items()]
+    texts = {f"{name}={checksum_of(value)}" for name, value in readable if _is_plain(value)}
+    return sorted({*indirect.values()}), sorted(texts)
 
 
-def _attributes_read_by(function: FunctionType) -> Iterator[tuple[str, Any]]:
-    """Yield the scalars and tables that a function reads from global objects, without running their code."""
+def _is_likely_to_run(function: FunctionType, names: Container[str]) -> bool:
+    """Whether commands probably call a function. Any other may well read something like the host's name."""
+    owner, _, name = function.__qualname__.rpartition(".")
+    is_method = owner and not owner.endswith("<locals>")
+    return name != "__init__" and (not is_method or name in names or name.startswith(("__", "<")))
+
+
+def _values_read_by(function: FunctionType, *, with_constants: bool) -> Iterator[tuple[str, Any]]:
+    """Yield the scalars and tables that a function reads from global objects, without running their code.
+
+    Args:
+        with_constants: Whether to add those that it reads from modules, from classes and from its closure.
+    """
     for first, *rest in (each for code in codes_in(function.__code__) for each in dotted_names(code)):
-        value, path = function.__globals__.get(first), first
+        value, path, is_field = function.__globals__.get(first, _MISSING), first, False
         for name in rest:
-            if issubclass(type(value), ModuleType | type) and is_known_library(_module_of(value)):
+            is_namespace = issubclass(type(value), ModuleType | type)
+            is_end = _is_data(value) and (
+                is_field or not issubclass(type(value), Enum)
+            )  # as before `Zone.CITY.fee`
+            if is_end or (is_namespace and is_known_library(_module_of(value))):
                 break
-            owner, value, path = value, getattr_static(value, name, _MISSING), f"{path}.{name}"
-            if type(value) is MemberDescriptorType and not issubclass(type(owner), type):
-                value = getattr(owner, name, _MISSING)
-            elif style_of(type(owner)) is Style.NAMED_TUPLE:
-                value = attributes(owner).get(name, value)
-            is_object = not issubclass(type(owner), ModuleType | type)
-            if is_object and (issubclass(type(value), _SCALARS) or type(value) in _TABLES):
-                yield path, value
-                break
+            value, path, is_field = _attribute_of(value, name), f"{path}.{name}", not is_namespace
+        if _is_data(value) and (is_field or (with_constants and not path.endswith("__"))):
+            yield path, value
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # It is not assigned yet.
+            if with_constants and _is_data(cell.cell_contents):
+                yield name, cell.cell_contents
+
+
+def _attribute_of(owner: Any, name: str) -> Any:
+    value = getattr_static(owner, name, _MISSING)
+    if type(value) is MemberDescriptorType and not issubclass(type(owner), type):
+        return getattr(owner, name, _MISSING)
+    return attributes(owner).get(name, value) if style_of(type(owner)) is Style.NAMED_TUPLE else value
+
+
+def _is_data(value: Any) -> bool:
+    return issubclass(type(value), _SCALARS) or type(value) in _TABLES
+
+
+def _without_proxies(value: Any) -> Any:
+    """Replace the read-only views of dictionaries, into which a checksum cannot look."""
+    if type(value) is not MappingProxyType:
+        return value
+    return {key: _without_proxies(each) for key, each in value.items()}
 
 
 def _module_of(value: Any) -> str:
@@ -100,4 +150,4 @@ def _is_plain(value: Any) -> bool:
     if type(value) in _TABLES and not value:
         return False
     classes = map(type, walk([value]))
-    return all(each in _TABLES or issubclass(each, _SCALARS) or style_of(each) for each in classes)
+    return all(each in _TABLES or issubclass(each, _SCALARS + _NAMED) or style_of(each) for each in classes)

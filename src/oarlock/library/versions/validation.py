@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Any, TypeAliasType, get_args
+
+from oarlock.machine.analysis.contents import package_of
+from oarlock.machine.snapshots.settings import checksum_of
 
 _DECORATORS = (
     "validators",
@@ -28,9 +32,26 @@ def validation_in(classes: Iterable[type]) -> tuple[list[Any], list[str]]:
         options = getattr(cls, "model_config", {}).items()
         constraints += [f"{cls.__name__} {key}={each}" for key, each in options if type(each) in _SCALARS]
         for name, field in getattr(cls, "__pydantic_fields__", {}).items():
-            for each in field.metadata:
+            for each in _annotations_in(field):
                 if hasattr(each, "func"):
                     functions.append(each.func)
-                elif type(each).__module__ == "annotated_types":
-                    constraints.append(f"{cls.__name__}.{name} {each}")
+                elif package_of(type(each).__module__) in ("annotated_types", "pydantic"):
+                    constraints.append(f"{cls.__name__}.{name} {type(each).__name__} {checksum_of(each)}")
     return functions, sorted(constraints)
+
+
+def _annotations_in(field: Any) -> Iterator[Any]:
+    """Yield what a field's type has besides classes, also at a depth, as in `list[PositiveInt]`."""
+    left, seen = [field], dict[int, Any]()
+    while left:
+        if id(each := left.pop()) in seen or isinstance(each, type):
+            continue
+        seen[id(each)] = each
+        if type(each) is type(field):
+            left += [each.annotation, *each.metadata]
+        elif type(each) is TypeAliasType:
+            with suppress(NameError):  # It may name a class that is only imported for type checkers.
+                left.append(each.__value__)
+        else:
+            left += get_args(each)
+            yield each

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import builtins
 import os
 import site
 import sys
 import sysconfig
+import types
 from collections.abc import Callable, Iterable, Iterator, Sized
 from functools import cache
 from itertools import accumulate, count
@@ -24,6 +26,12 @@ from typing import Any
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.graph import LEAF, OBJECT, attributes, children, is_resource, layout, reachable
+
+# The lab imports this module in Pyodide, whose Python 3.14 lacks these classes.
+_Absent = type("_Absent", (), {})
+FrozenDict: Any = getattr(builtins, "frozendict", _Absent)
+Sentinel: Any = getattr(builtins, "sentinel", _Absent)
+LazyImport: Any = getattr(types, "LazyImportType", _Absent)
 
 METHODS = (MethodType, BuiltinFunctionType, MethodWrapperType)
 _STATELESS = ("_thread.lock", "_thread.RLock", "logging.Logger", "logging.LoggerAdapter")
@@ -59,6 +67,11 @@ def globals_of(module: Any) -> dict[str, Any]:
 def loaded_module(name: str) -> Any:
     """Return a module if the program has imported it, or None."""
     return sys.modules.get(name)
+
+
+def awaits_import(module: str) -> bool:
+    """Whether a `lazy import` names a module that is not loaded yet."""
+    return module in getattr(sys, "lazy_modules", ())
 
 
 def file_of(module: str) -> str:
@@ -133,6 +146,8 @@ def items_of(value: Any) -> list[Any]:
 
 def read_items(value: Any) -> list[Any]:
     """Like `items_of`, but raise what the object raises."""
+    if type(value) is FrozenDict:  # Its `layout` is that of any object, on which stored checksums rest.
+        return [*value, *value.values()]
     kind = layout(type(value)).kind
     if kind is LEAF:
         return [] if (owner := owner_of(value)) is None else [owner]
@@ -182,7 +197,7 @@ def is_mutable(value: Any) -> bool:
     except Exception:  # Its class refuses to be examined.
         return True
     if kind is not LEAF:
-        return mutable
+        return mutable and cls is not FrozenDict
     return issubclass(cls, bytearray | count) or (is_resource(cls) and not is_stateless(value))
 
 
@@ -208,7 +223,7 @@ def _holds_only_data(value: Any, program: Program) -> bool:
     keys: list[Any] = []  # functions such as the `key` of a sorted collection
     for each in walk([value], lambda holder: [] if is_machine(holder) else read_items(holder)):
         cls, kind = type(each), layout(type(each)).kind
-        if is_machine(each) or issubclass(cls, type):
+        if is_machine(each) or issubclass(cls, type) or cls is FrozenDict:
             continue
         if cls is FunctionType or issubclass(cls, METHODS):
             if not (_is_inner_method(each, value) or any(each is key for key in keys)):

@@ -8,12 +8,22 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from inspect import getattr_static
-from types import FunctionType, ModuleType
+from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any
 
 from msgspec import Struct
 
-from oarlock.machine.analysis.contents import Program, describe, globals_of, is_machine, items_of, package_of
+from oarlock.machine.analysis.contents import (
+    FrozenDict,
+    LazyImport,
+    Program,
+    describe,
+    globals_of,
+    is_machine,
+    items_of,
+    package_of,
+)
+from oarlock.machine.analysis.lazy_imports import run_lazy_imports
 from oarlock.machine.analysis.uses import CONSTRUCTORS, Uses, codes_in, names_in
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.direct_calls import original_function
@@ -74,6 +84,8 @@ class Reach:
             return []
         if cls is partial:
             return [value.func, value.args, value.keywords]
+        if cls in (FrozenDict, MappingProxyType):
+            return _samples_of([*value, *value.values()])
         if layout(cls).kind is OBJECT and not self._program.has(cls.__module__):
             return _wrapped_by(value)
         return [*_samples_of(items_of(value)), *_wrapped_by(value), *_factories_of(value)]
@@ -104,6 +116,7 @@ class Reach:
         if is_generated or not self._program.has(function.__globals__.get("__name__", function.__module__)):
             return
         self.functions.append(function)
+        run_lazy_imports(function)
         names = {name for code in codes_in(function.__code__) for name in names_in(code)}
         self._names |= names - {function.__name__} if function.__name__ in CONSTRUCTORS else names
         for name in sorted(names):
@@ -127,7 +140,7 @@ class Reach:
                 self._add(name, value)
 
     def _may_use(self, scope: type | ModuleType, name: str, value: Any) -> bool:
-        if name in _ANNOTATIONS:
+        if name in _ANNOTATIONS or type(value) is LazyImport:
             return False
         is_dunder = name[:2] == "__" == name[-2:]
         if not (type(original_function(value)) is FunctionType or _wrapped_by(value)):
@@ -171,7 +184,7 @@ def _wrapped_by(value: Any) -> list[Any]:
     cls = type(value)
     if issubclass(cls, type | ModuleType):
         return []
-    if package_of(cls.__module__) not in ("builtins", "functools", "oarlock"):
+    if package_of(cls.__module__) not in ("builtins", "enum", "functools", "oarlock"):
         # A library's decorator, such as wrapt's, binds like a function. A lazy proxy must stay asleep.
         is_decorator = hasattr(cls, "__get__") and getattr_static(value, "__wrapped__", None) is not None
         return [value.__wrapped__] if is_decorator else []

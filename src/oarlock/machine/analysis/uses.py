@@ -20,7 +20,7 @@ from itertools import pairwise
 from types import CodeType, FunctionType, ModuleType, TracebackType
 from typing import Any, NamedTuple
 
-from oarlock.machine.analysis.contents import is_fixed, items_of
+from oarlock.machine.analysis.contents import FrozenDict, is_fixed, items_of
 from oarlock.machine.encoding.graph import OBJECT, attributes, layout
 from oarlock.machine.instructions import steps_of
 
@@ -31,7 +31,7 @@ _TESTS = (
     *("CONTAINS_OP", "COMPARE_OP", "IS_OP", "UNARY_NOT"),
     *("CONVERT_VALUE", "FORMAT_SIMPLE", "FORMAT_WITH_SPEC"),
 )
-_CONTAINERS = (dict, list, tuple, set, frozenset, deque, Counter, OrderedDict)
+_CONTAINERS = (dict, FrozenDict, list, tuple, set, frozenset, deque, Counter, OrderedDict)
 """The containers that a read never changes, unlike a `defaultdict`."""
 _READING_METHODS = frozenset(["copy", "count", "get", "index", "items", "keys", "values"])
 _READING_FUNCTIONS = frozenset(
