@@ -36,8 +36,8 @@ def run_lazy_imports(function: FunctionType) -> bool:
 
 
 def _bind(scope: dict[str, Any], name: str) -> bool:
-    if type(value := scope.get(name)) is LazyImport:
-        scope[name] = value.resolve()
+    if type(scope.get(name)) is LazyImport:
+        scope[name] = scope[name].resolve()
         return True
     # After `lazy import shop.prices`, the package lacks the attribute until that is read.
     if name not in scope and "__path__" in scope and awaits_import(f"{scope['__name__']}.{name}"):
