@@ -19,9 +19,13 @@ _imported: dict[bytes, int] = {}
 """The files as they were first seen, because a later change does not reach a module that is imported."""
 
 
-def code_of(files: Iterable[Path]) -> int:
-    """Return a checksum of the current contents of source files, independent of their paths."""
-    sums = []
+def code_of(files: Iterable[Path], others: Iterable[int] = ()) -> int:
+    """Return a checksum of the current contents of source files, independent of their paths.
+
+    Args:
+        others: The CRC-32 of each further file.
+    """
+    sums = [*others]
     for file in files:
         with suppress(OSError):  # the module may be in an archive
             sums.append(crc32(file.read_bytes()))

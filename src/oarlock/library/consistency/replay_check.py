@@ -28,7 +28,7 @@ from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
 from oarlock.library.consistency.checksum_files import RecordedChecksums
 from oarlock.library.consistency.extension_checksums import extension_sums
-from oarlock.library.versions.code_identity import Code
+from oarlock.library.versions.code_identity import Code, had_same_files
 from oarlock.library.versions.code_rules import ReplayDiffers
 from oarlock.machine import CaptureFailed, Command
 from oarlock.machine.adapter import MachineAdapter
@@ -193,11 +193,13 @@ class ReplayCheck:
     def _warn_of_other_python(self) -> None:
         """Say so if a command may have been edited, but its bytecode cannot show that."""
         code, earlier = self._code, self._earlier
-        if code and earlier and code.python != earlier.python and self._is_edited and (names := self.ran()):
+        if code is None or earlier is None or code.python == earlier.python:
+            return
+        if self._is_edited and (names := self.ran()) and not had_same_files(earlier, self._adapter):
             _log.warning(
-                "the source files have changed, and bytecode of %s cannot be compared with that of %s: the "
-                "entries from index %d to %d have the same results, but an edit of %s would go unnoticed. "
-                "Stop a member cleanly before you change its Python",
+                "the source files may have changed, and bytecode of %s cannot be compared with that of %s: "
+                "the entries from index %d to %d have the same results, but an edit of %s would go "
+                "unnoticed. Stop a member cleanly before you change its Python",
                 earlier.python,
                 code.python,
                 self.equal_at + 1,

@@ -26,7 +26,7 @@ from oarlock.library.consistency.checksum_files import RecordedChecksums, read_a
 from oarlock.library.consistency.randomness_in_commands import randomness_warnings
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck, engine_in
 from oarlock.library.past.dates import Dates
-from oarlock.library.versions.code_identity import Code
+from oarlock.library.versions.code_identity import Code, had_same_files
 from oarlock.library.versions.code_rules import ReplayDiffers
 from oarlock.library.versions.logged_calls import call_in, describe, executed_command_in
 from oarlock.machine import Command, StateMachine
@@ -324,7 +324,7 @@ class Rerun:
             raise IncompatibleCode(f"the member has no record of what {entries} did{self._instead()}")
         unproven = f"no checksum shows that {entries} still have the same effect{self._instead()}"
         for earlier in filter(None, codes):
-            if changed := _changes(self._checked.code, earlier, names, from_start=first == 1):
+            if changed := _changes(self._checked, earlier, names, from_start=first == 1):
                 verdict = "has changed"
                 if earlier.python != (python := self._checked.code.python):
                     verdict = f"may have changed (it ran on {earlier.python}, and now runs on {python})"
@@ -342,10 +342,12 @@ class Rerun:
     def remedy(self) -> str:
         """Name what could reproduce the entries that have had another effect."""
         check, own = self._checked.replay, self._checked.adapter.backend.engine
-        codes = filter(None, self._recorded.codes_from(check.equal_at + 1))
+        codes = [*filter(None, self._recorded.codes_from(check.equal_at + 1))]
         others = [each for code in codes if (each := engine_in(code.python)) not in ("", own)]
         if others and check.needs_no_code:
             return f"a Python with {others[0]}, which the member ran then. This one has {own}"
+        if any(code.python != self._checked.code.python for code in codes):
+            return "the code that the member ran then, with the Python and the Oarlock of that time"
         return "the code that the member ran then"
 
     def _has_other_settings(self, earlier: Code) -> bool:
@@ -360,10 +362,11 @@ class Rerun:
         return f" (the state at index {equal_at} is certain)" if equal_at else ""
 
 
-def _changes(code: Code, earlier: Code, names: list[str], *, from_start: bool) -> list[str]:
+def _changes(checked: CheckedMachine, earlier: Code, names: list[str], *, from_start: bool) -> list[str]:
     """Return what may behave differently, of the commands that have run, the constructor and the upgrades."""
+    code = checked.code
     is_edited = code.whole != earlier.whole and code.sources != earlier.sources
-    if code.python != earlier.python and not is_edited:
+    if code.python != earlier.python and (not is_edited or had_same_files(earlier, checked.adapter)):
         return []  # Another Python has other bytecode for the same source.
     # The commands of a low-level `Machine` all run its method `apply`.
     changed = [each for each in (*names, "apply") if code.commands.get(each) != earlier.commands.get(each)]

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
+from pathlib import Path
 from types import CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, NamedTuple
 from zlib import crc32
@@ -34,6 +35,7 @@ from oarlock.machine.analysis.contents import describe, file_of, is_known_librar
 from oarlock.machine.analysis.lazy_imports import run_lazy_imports
 from oarlock.machine.analysis.reach import default_factories
 from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import transparent_wrappers
 from oarlock.machine.encoding.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 from oarlock.machine.encoding.records import Record, Style, style_of
@@ -47,6 +49,8 @@ _LOCALS, _VARIABLES = {*dis.haslocal}, {*dis.haslocal, *dis.hasfree}
 _DEFINITIONS = (FunctionType, type, ModuleType)
 _NO_DEFAULTS = (None, None)
 """Most functions have these, and one object is described only once."""
+_EARLIER_BASES = (0x7D206D62, 0x980BDB93)
+"""The CRC-32 of the file that defines `StateMachine`: in Oarlock 0.6 and 0.7, and in 0.8 to 0.10."""
 
 
 class Code(msgspec.Struct, frozen=True):
@@ -179,11 +183,26 @@ def _code(
     parameters = {name: each for name, each in adapter.schema.parameters.items() if name in commands}
     total = crc32(msgspec.msgpack.encode(whole))
     has_file = hasattr(sys.modules.get(type(served).__module__), "__file__")
-    named = crc32(f"{sources} {type(served).__qualname__} {adapter.schema_checksum}".encode())
-    identity = named if has_file else total
+    identity = _with_class(sources, adapter) if has_file else total
     return Code(
         python, total, identity, adapter.code_version, commands, parameters, keeps_anchors=True, logic=logic
     )
+
+
+def _with_class(sources: int, adapter: MachineAdapter) -> int:
+    name = type(adapter.backend.machine).__qualname__
+    return crc32(f"{sources} {name} {adapter.schema_checksum}".encode())
+
+
+def had_same_files(earlier: Code, adapter: MachineAdapter) -> bool:  # compat-data: 0.10
+    """Whether an earlier release is known to have run a state machine with the program's present files.
+
+    `Code.sources` covers the files of all base classes, so it also changes with Oarlock's own. Those of a
+    battery include files of Python itself, whose earlier contents are unknown, so the answer is then False.
+    """
+    base = Path(file_of(StateMachine.__module__))
+    files = [each for each in source_files(adapter) if each != base]
+    return any(_with_class(code_of(files, [each]), adapter) == earlier.sources for each in _EARLIER_BASES)
 
 
 def settings_of(adapter: MachineAdapter) -> list[tuple[str, int]]:
