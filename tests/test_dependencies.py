@@ -242,6 +242,24 @@ def test_the_bytecode_shows_what_a_function_changes() -> None:
     assert "by_name" in names_in(commands.__code__)
 
 
+def test_the_bytecode_shows_what_a_function_does_with_a_result() -> None:
+    """See `machine/analysis/uses.py`."""
+
+    def price(self: Any, key: str) -> Any:
+        self.bus.publish(key)
+        self.outbox[key][0].send(key)
+        if key:
+            return self.table.get(key)
+        self.sold += sum(self.rates[1:]) + sum(self.fees.get(each) for each in key)
+        return self.memo.get(key) or 0
+
+    uses = Uses([price])  # type: ignore[list-item]
+    assert not any(map(uses.consults, ["bus", "outbox"]))
+    assert all(map(uses.consults, ["table", "fees", "memo"]))
+    assert uses.only_reads("rates", [1, 2])
+    assert not uses.only_reads("rates", [[1], [2]])
+
+
 def test_the_bytecode_shows_what_a_hook_assigns() -> None:
     """See `machine/encoding/records.py`."""
 

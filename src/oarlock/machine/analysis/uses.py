@@ -445,7 +445,7 @@ def _copies_items(source: _Place, place: _Place, above: int) -> bool:
         start = source.moved(-1) if source.step.opname == "LOAD_ATTR" else source
         is_plain, function = start.step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")), start.moved(-1).step
         return is_plain and function.opname == "LOAD_GLOBAL" and function.argval in _READING_FUNCTIONS
-    return step.opname in ("GET_ITER", "BINARY_SLICE") or _feeds_comprehension(source)
+    return step.opname in ("GET_ITER", "BINARY_SLICE") or step.argrepr == "[]" or _feeds_comprehension(source)
 
 
 def _feeds_comprehension(source: _Place) -> bool:
@@ -460,6 +460,14 @@ def _feeds_comprehension(source: _Place) -> bool:
     return is_argument and start.moved(-1).step.opname in ("MAKE_FUNCTION", "SET_FUNCTION_ATTRIBUTE")
 
 
+def _keeps_operand(place: _Place) -> bool:
+    """Whether an instruction uses a value, although its effect on the stack does not show that."""
+    if place.step.opname == "COPY":  # as in `self.memo.get(key) or compute(key)`
+        return _is_condition(place.moved(1).step)
+    is_passed_on = place.step.opname in ("GET_ITER", "RETURN_VALUE", "YIELD_VALUE")
+    return is_passed_on or _feeds_comprehension(place.moved(-1))
+
+
 def _is_discarded(load: _Place) -> bool:
     """Whether a value is only tested for its presence, or begins a statement that keeps no result."""
     if _is_condition(load.moved(1).step):
@@ -471,9 +479,7 @@ def _is_discarded(load: _Place) -> bool:
             continue
         if step.opname == "JUMP_FORWARD":  # over the other half of a conditional expression
             resume = step.argval
-        elif depth == 1 and (
-            step.opname == "GET_ITER" or _feeds_comprehension(_Place(load.steps, number - 1))
-        ):
+        elif depth == 1 and _keeps_operand(_Place(load.steps, number)):
             return False
         if (depth := depth + _effect(step)) <= 0:
             if step.opname in ("STORE_ATTR", "STORE_SUBSCR"):  # it is the target, and not the value
