@@ -25,10 +25,11 @@ class Log:
     """Overwrites a file of zeros, so that a write changes no metadata."""
 
     def __init__(self, path: str) -> None:
-        self._file = os.open(path, os.O_CREAT | os.O_WRONLY, 0o600)
-        for _ in range(LOG_BYTES // BLOCK_BYTES):
-            os.write(self._file, bytes(BLOCK_BYTES))
-        os.fsync(self._file)
+        with open(path, "wb", buffering=0) as file:
+            for _ in range(LOG_BYTES // BLOCK_BYTES):
+                file.write(bytes(BLOCK_BYTES))
+            os.fsync(file)
+        self._file = os.open(path, os.O_WRONLY | os.O_DSYNC)
         self._loop = asyncio.get_running_loop()
         self.appends: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         """For each append, what to call when it is durable."""
@@ -38,7 +39,7 @@ class Log:
         while True:
             for offset in range(0, LOG_BYTES - MESSAGE_BYTES, MESSAGE_BYTES):
                 on_durable = self.appends.get()
-                os.pwritev(self._file, [APPEND], offset, os.RWF_DSYNC)
+                os.pwrite(self._file, APPEND, offset)
                 self._loop.call_soon_threadsafe(on_durable)
 
 

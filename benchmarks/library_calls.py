@@ -69,9 +69,10 @@ def main() -> None:
     add = parser.add_argument
     add(
         "--load",
-        choices=("counter", "dataclass", "pydantic"),
+        choices=("counter", "dataclass", "pydantic", "growing"),
         default="counter",
-        help="increment a counter (default), or place orders that have this kind of class",
+        help="increment a counter (default), or place orders that have this kind of class; "
+        "growing keeps every Pydantic order",
     )
     add("--callers", type=int, nargs="+", default=[1, 100, 1000], help="default: 1 100 1000")
     add("--roles", nargs="+", choices=["leader", "follower"], default=["leader"], help="default: leader")
@@ -88,6 +89,8 @@ def main() -> None:
         parser.error("--callers must be positive")
     if options.pysyncobj and options.load != "counter":
         parser.error("--pysyncobj needs --load counter")
+    if options.load == "growing" and not options.no_hashicorp:
+        parser.error("--load growing needs --no-hashicorp")
     if options.pysyncobj and not importlib.util.find_spec("pysyncobj"):
         parser.error(f"PySyncObj is not installed: {sys.executable} -m pip install pysyncobj")
     warn_if_unoptimized()

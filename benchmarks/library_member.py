@@ -30,7 +30,10 @@ import oarlock.sync
 
 START_SECONDS, HOUR = 60.0, 3600.0
 ORDERS = 10_000
-"""The callers place this many different orders in turn, so that the state has the same size at any rate."""
+"""The callers place this many different orders in turn, so that the state has the same size at any rate.
+
+`GrowingShop` keeps each of them every time.
+"""
 PYSYNCOBJ_SETTINGS = {
     "pysyncobj": {},
     "pysyncobj-unbatched": {"appendEntriesUseBatch": False, "autoTickPeriod": 0.0001},
@@ -134,11 +137,32 @@ class ModelShop(oarlock.StateMachine):
         return self.value
 
 
+class GrowingShop(oarlock.StateMachine):
+    orders: dict[int, OrderModel]
+    value: int
+
+    def __init__(self) -> None:
+        self.orders, self.value = {}, 0
+
+    @oarlock.command
+    def add(self, order: OrderModel) -> int:
+        self.orders[self.value] = order
+        self.value += 1
+        return self.value
+
+
+SHOPS = {
+    "dataclass": (Shop, Order, Line),
+    "pydantic": (ModelShop, OrderModel, LineModel),
+    "growing": (GrowingShop, OrderModel, LineModel),
+}
+
+
 def workload(load: str) -> tuple[Any, Iterator[Any]]:
     """Return the class of the state machine, and the arguments of its command `add`."""
     if load == "counter":
         return Counter, repeat(1)
-    shop, *classes = (ModelShop, OrderModel, LineModel) if load == "pydantic" else (Shop, Order, Line)
+    shop, *classes = SHOPS[load]
     return shop, cycle([new_order(*classes, number) for number in range(ORDERS)])
 
 
