@@ -173,7 +173,7 @@ class Access(ABC):
         """
 
     @abstractmethod
-    async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
+    def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Awaitable[Any]:
         """Read the state linearizably, or with bounded staleness."""
 
     @abstractmethod

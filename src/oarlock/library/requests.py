@@ -209,7 +209,8 @@ class Requests[M: StateMachine | Machine]:
                 return cast(R, await self._access.query(question, self._timeout, self._max_staleness))
         if self._fail_fast:
             self._check_outage()
-        return cast(R, await self._access.query(question, self._timeout, self._max_staleness))
+        result: R = await self._access.query(question, self._timeout, self._max_staleness)
+        return result
 
     @overload
     def peek[**P, R](

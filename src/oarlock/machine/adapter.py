@@ -179,7 +179,8 @@ class MachineAdapter:
         # compat-data: 0.3, in which commands have no fixed decimal context either
         if self.extensions.level < Since.FIXED_CONTEXT:
             return with_version(self.cluster_version, query)
-        return cast("T", self.context.ask(with_version, self.cluster_version, query))
+        result: T = self.context.ask(with_version, self.cluster_version, query)
+        return result
 
     @property
     def time(self) -> float:
@@ -357,7 +358,7 @@ class MachineAdapter:
     def bind_encoded(self, call: Call, data: bytes) -> tuple[BoundCommand, Sequence[Any]]:
         """Like `bind`, but decode the arguments of a usual call in one step."""
         calls, level = self._usual_calls, self.extensions.level
-        usual = calls.decode_stamped(call.tenure, data, level) if call.tenure else calls.decode(data, level)
+        usual = (calls.stamped(call.tenure) if call.tenure else calls).decode(data, level)
         return self.bind(call) if usual is None else usual
 
     def record_of(self, index: int, call: bytes, result: bytes) -> CommandRecord:

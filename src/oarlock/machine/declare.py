@@ -230,7 +230,7 @@ def _mark[Function: Callable[..., Any]](function: Function, kind: str) -> Functi
 
 def kind_of(function: object) -> str | None:
     """Return "command", "query", "upgrade", "hook", or None for anything else."""
-    if type(original_function(function)) in (FunctionType, MethodType):
+    if type(function) is FunctionType or type(original_function(function)) in (FunctionType, MethodType):
         # Every call comes this way, and must not swallow the exception of a signal handler.
         return getattr(function, _KIND, None)
     try:
@@ -248,6 +248,8 @@ def options_of(function: object) -> CommandOptions:
 def check_method(machine: object, function: Callable[..., Any]) -> None:
     """Raise `UsageError` unless the function is an unbound method of the state machine."""
     name = getattr(function, "__name__", "")
+    if type(machine).__dict__.get(name) is function:  # Every query comes this way.
+        return
     function = original_function(function)
     for base in type(machine).__mro__:
         if original_function(base.__dict__.get(name)) is function:

@@ -153,7 +153,7 @@ def test_a_stamp_is_added_without_decoding_and_only_the_right_one_is_usual(stamp
     for data in USUAL + OTHERS[:-2]:
         entry = with_stamp(data, stamp)
         assert entry == stamped(decode_call(data), stamp)[1]
-        assert CALLS.decode_stamped(stamp, entry, 0) == CALLS.decode(data)
+        assert CALLS.stamped(stamp).decode(entry, 0) == CALLS.decode(data)
         for void in (data, with_stamp(data, stamp + 256)):
-            assert CALLS.decode_stamped(stamp, void, 0) is None
+            assert CALLS.stamped(stamp).decode(void, 0) is None
         assert CALLS.decode(entry) is with_stamp(entry, 2) is None

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import repeat
+from operator import attrgetter
 
 import msgspec
 
@@ -201,6 +203,8 @@ class BuildTracker:
 
     def _count_admitted(self, entries: Sequence[Entry]) -> int:
         tenure, takes_commands = self.tenure, self.is_in_force or not self.switch_needs_snapshot
+        if tenure.number and takes_commands and not _may_begin_tenure(entries):
+            return len(entries)  # This is the usual batch, for which the loop would cost more.
         for place, entry in enumerate(entries):
             if entry.data.startswith(BEGIN_TENURE_PREFIX, TAG_BYTES) and (new := _successor(tenure, entry)):
                 if self._may_enter(new, entry.index):
@@ -326,3 +330,8 @@ def _version_in(tenure: Tenure, entry: Entry) -> int:
         return 0
     call = decode_call(entry.data[TAG_BYTES:])
     return 0 if tenure.voids(call.tenure) else number_in(call)
+
+
+def _may_begin_tenure(entries: Sequence[Entry]) -> bool:
+    data = map(attrgetter("data"), entries)
+    return any(map(bytes.startswith, data, repeat(BEGIN_TENURE_PREFIX), repeat(TAG_BYTES)))

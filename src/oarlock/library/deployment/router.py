@@ -113,13 +113,11 @@ class Router:
     @property
     def is_local(self) -> bool:
         machine = self._machine
-        is_settled = self._settled_in is machine.extensions.tenure and self._runtime.halted is None
-        if (
-            is_settled and machine.applied_index >= self._seen.index
-        ):  # Every read asks, so this is a shortcut.
-            return True
-        is_usable = self._roster.is_in_force and machine.applied_index >= self._seen.index
-        return (is_usable and not self._awaits_first_upgrades()) or self._runtime.is_faulty
+        if machine.applied_index < self._seen.view.index:
+            return self._runtime.is_faulty
+        if self._settled_in is machine.extensions.tenure and self._runtime.halted is None:
+            return True  # Every read asks, so this is a shortcut.
+        return (self._roster.is_in_force and not self._awaits_first_upgrades()) or self._runtime.is_faulty
 
     def _awaits_first_upgrades(self) -> bool:
         """Whether a new cluster has yet to migrate its initial state."""
@@ -273,19 +271,13 @@ class Router:
 
     # ---- Reads
 
-    async def read[T](
-        self, here: Attempt[T], elsewhere: Attempt[T], timeout: float, is_brief: bool = False
-    ) -> T:
-        left, deadline = timeout, self._clock() + timeout
-        if is_brief and self._was_local and self._link is None:  # The check after the read decides.
-            try:
-                result = await here(timeout)
-                if self.is_local:
-                    return result
-            except Exception as error:
-                if self.is_local and not (isinstance(error, Busy) and error.code == "other_build"):
-                    raise
-            left = deadline - self._clock()
+    @property
+    def is_probably_local(self) -> bool:
+        return self._was_local and self._link is None
+
+    async def read[T](self, here: Attempt[T], elsewhere: Attempt[T], timeout: float, spent: float = 0.0) -> T:
+        left = timeout - spent
+        deadline = self._clock() + left
         if self._awaits_first_upgrades():
             await self.wait_for_first_build(deadline)
             left = deadline - self._clock()

@@ -301,10 +301,10 @@ class LocalAccess(MemberAccess):
         self.running()
         return await self.frontend.send(decode_call(command), command, timeout, patience)
 
-    async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
+    def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Awaitable[Any]:
         run = prepare_query(question.machine, self._function_of(question), question.args, question.kwargs)
         self.running()
-        return await self.frontend.query(question, timeout, max_staleness, run)
+        return self.frontend.query(question, timeout, max_staleness, run)
 
     async def wait(self, call: bytes, known: bytes, rationed: bool, timeout: float) -> bytes | None:
         self.running()

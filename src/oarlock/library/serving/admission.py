@@ -99,9 +99,15 @@ class Admission:
         stamp = 0 if router is None else router.direct
         # The commands of the built-in locks are for every build, and have no stamp.
         entry = with_stamp(data, stamp) if stamp and not data.startswith(_BUILT_IN, 2) else data
-        is_clear = self.is_open and self._peers.uniform and not self._lines and stamp is not None
-        needs_check = self._refused or (self._may_refuse and self._needs_check(data))
-        if is_clear and entry and self._runtime.has_room() and not needs_check:
+        if (
+            entry
+            and stamp is not None
+            and self.is_open
+            and self._peers.uniform
+            and not (self._lines or self._refused)
+            and self._runtime.has_room()
+            and not (self._may_refuse and self._needs_check(data))
+        ):
             # Such a command does not wait and rarely comes back, and a ticket would be much of its cost.
             future: asyncio.Future[Any] = asyncio.Future(loop=self._loop)
             on_done: OnDone
@@ -111,7 +117,7 @@ class Admission:
                 router.in_flight += 1
                 number, now = next(self._numbers), self._loop.time()
                 on_done = Unticketed(
-                    future, router, self._repeat, stamp or 0, data, decode, timeout, number, now
+                    future, router, self._repeat, stamp, data, decode, timeout, number, now
                 ).finish
             self._proposer.start_local(entry, on_done, timeout, IN_BULK)
             if future.done():  # It was refused, and belongs to no group.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from operator import countOf, itemgetter
+from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -85,6 +85,4 @@ class CallMeter:
 
 def _all_call(name: str, commands: list[bytes]) -> bool:
     """Whether all tagged commands call one method, whose name follows the header of an array."""
-    encoded = msgspec.msgpack.encode(name)
-    place = slice(TAG_BYTES + 1, TAG_BYTES + 1 + len(encoded))
-    return countOf(map(itemgetter(place), commands), encoded) == len(commands)
+    return all(map(bytes.startswith, commands, repeat(msgspec.msgpack.encode(name)), repeat(TAG_BYTES + 1)))

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, cast
 
-from oarlock.errors import RequestError, RequestTimeout, Stopped
+from oarlock.errors import Busy, RequestError, RequestTimeout, Stopped
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import QueryCall
 from oarlock.library.exactly_once import retrying
@@ -157,13 +157,24 @@ class Frontend:
         """Run a query for a caller in this process, which may pass the result of `prepare_query`."""
         run = run or prepare_query(question.machine, question.method, question.args, question.kwargs)
         name, began = question.method.__name__, self.meter.clock()
+        reads, router, now = self.reads, self.reads.router, self._loop.time()
+        is_answered, spent = False, 0.0
         try:
-            if (router := self.reads.router) is None:
-                result = await self._query_here(name, run, max_staleness, timeout)
-            else:
+            # A query ends by itself once this member stands by, so the usual one can spare the cost of
+            # `Routing.read`. `_query_here` is inlined for the same reason.
+            if router is None or router.is_probably_local:
+                try:
+                    await reads.barrier(timeout, max_staleness)
+                    result = await reads.read_current(run, timeout, max_staleness, now + timeout, name)
+                    is_answered = router is None or router.is_local
+                except Exception as error:
+                    if router is None or (router.is_local and not _is_for_other_build(error)):
+                        raise
+                spent = 0.0 if is_answered else self._loop.time() - now
+            if router is not None and not is_answered:
                 here = partial(self._query_here, name, run, max_staleness)
                 elsewhere = partial(self._forward_query, router, question, max_staleness)
-                result = await router.read(here, elsewhere, timeout, is_brief=True)
+                result = await router.read(here, elsewhere, timeout, spent)
         except BaseException as error:
             self.meter.record(question.prefix + name, began, error)
             raise
@@ -200,3 +211,7 @@ class Frontend:
         reply = AwaitedReply()
         ticket = Ticket(call, data, max(timeout, patience), reply, attempt=timeout, is_retry=retrying.get())
         return cast(bytes, await self.admission.call(ticket, reply))
+
+
+def _is_for_other_build(error: Exception) -> bool:
+    return isinstance(error, Busy) and error.code == "other_build"

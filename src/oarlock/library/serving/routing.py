@@ -59,6 +59,10 @@ class Routing(Protocol):
     def is_local(self) -> bool:
         """Whether reads use this member's state, which has to include what forwarded calls have seen."""
 
+    @property
+    def is_probably_local(self) -> bool:
+        """Whether a query may be tried here before `read`. Its outcome only counts if `is_local` follows."""
+
     def check_migrated(self) -> None:
         """Raise `Busy` if this member's queries would meet a state that its build has yet to migrate."""
 
@@ -75,13 +79,11 @@ class Routing(Protocol):
     def forward(self, ticket: Ticket) -> None:
         """Have a member with the build in force execute a command, at most once. Raises `Busy`."""
 
-    async def read[T](
-        self, here: Attempt[T], elsewhere: Attempt[T], timeout: float, is_brief: bool = False
-    ) -> T:
+    async def read[T](self, here: Attempt[T], elsewhere: Attempt[T], timeout: float, spent: float = 0.0) -> T:
         """Make a request without effects on this member or on another, and again if that choice changes.
 
         Args:
-            is_brief: Whether `here` ends by itself once this member stands by, and needs no interruption.
+            spent: How much of the timeout an earlier attempt has taken.
         """
 
     async def forward_query(

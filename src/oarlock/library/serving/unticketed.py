@@ -17,7 +17,7 @@ from oarlock.machine.values.calls import decode_call
 from oarlock.runtime.proposals import settle
 
 
-class Unticketed(msgspec.Struct):
+class Unticketed(msgspec.Struct, gc=False):  # Only its proposal refers to it, until that ends.
     """Has what the command's `Ticket` would need, which is only made if the command comes back."""
 
     future: asyncio.Future[Any]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from oarlock.errors import CommandFailed, DiskFailure, IncompatibleCode, UsageError, WrongVersion
@@ -106,7 +105,7 @@ class OnEveryMember:
         if not (stamp := adapter.extensions.tenure.stamp):
             return self._usual_calls.decode
         may_execute = dispatcher.may_execute(commands[-1].index)
-        return partial(self._usual_calls.decode_stamped, stamp) if may_execute else None
+        return self._usual_calls.stamped(stamp).decode if may_execute else None
 
     def _apply_one(self, dispatcher: Dispatcher, command: Command) -> Any:
         return dispatcher.apply_call(self, command)

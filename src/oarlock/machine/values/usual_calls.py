@@ -24,6 +24,7 @@ from oarlock.machine.values.model_calls import ModelCalls
 
 type _Known[T] = tuple[T, slice, bytes, Callable[[bytes], tuple[Any, ...]], ModelCalls | None]
 """A form's target, where its arguments are, the bytes after them, and the two ways to decode them."""
+type _Decode[T] = Callable[[bytes, int], tuple[T, Sequence[Any]] | None]
 
 _NAME_BYTES_MAX, _ARGUMENTS_MAX = 31, 15
 """Up to these sizes, MessagePack gives a string and an array a header of one byte."""
@@ -44,8 +45,8 @@ def _endings(stamp: int) -> dict[bytes, bytes]:
 
 def with_stamp(data: bytes, stamp: int) -> bytes | None:
     """Add a stamp to an encoded call. Return None if it has one, or is encoded in an unusual way."""
-    ending = _endings(stamp).get(data[:1])
-    return ending and _STAMPED + data[1:] + ending
+    ending = _endings(stamp).get(header := data[:1])
+    return ending and data.replace(header, _STAMPED, 1) + ending
 
 
 class CallForm(NamedTuple):
@@ -64,9 +65,7 @@ class UsualCalls[T]:
 
     def __init__(self) -> None:
         self._by_head: dict[bytes, _Known[T]] = {}
-        self._stamp = 0
-        self._stamped: dict[bytes, list[tuple[bytes, bytes, _Known[T]]]] = {}
-        """The forms with `_stamp` by their heads, each with its own header and what the stamp adds."""
+        self._stamped: StampedCalls[T] | None = None
 
     def add(self, name: str, form: CallForm, target: T) -> None:
         """Recognize calls of this form from now on, unless they have a long name or very many arguments."""
@@ -78,7 +77,7 @@ class UsualCalls[T]:
         tail = example[len(head) + count :]
         middle = slice(len(head) - 1, -len(tail) or None)  # It includes the header of the arguments' array.
         arguments: Any = GenericAlias(tuple, tuple(form.annotations))
-        self._stamp, self._stamped = 0, {}
+        self._stamped = None
         self._by_head[head] = (
             target,
             middle,
@@ -107,28 +106,45 @@ class UsualCalls[T]:
         except Exception:  # A validator can raise anything. The caller's general decoding reports it.
             return None
 
-    def decode_stamped(self, stamp: int, data: bytes, level: int) -> tuple[T, Sequence[Any]] | None:
-        """Like `decode`, for a call that has to have this stamp."""
-        if stamp != self._stamp:
-            self._stamped, self._stamp = self._forms_with(stamp), stamp
-        try:
-            for header, ending, known in self._stamped.get(data[: data[1] - _HEAD_OFFSET], ()):
-                target, middle, tail, decode_arguments, models = known
-                if models is None:
-                    if data.endswith(tail):
-                        return target, decode_arguments(data[middle])
-                # If the ending only seems to match, what remains does not decode.
-                elif data.endswith(ending) and (usual := self.decode(header + data[1 : -len(ending)], level)):
-                    return usual
-        except Exception:  # See `decode`.
-            return None
-        return None
+    def stamped(self, stamp: int) -> StampedCalls[T]:
+        """Return the same calls with a stamp."""
+        calls = self._stamped
+        if calls is None or calls.stamp != stamp:
+            calls = self._stamped = StampedCalls(stamp, self._by_head, self.decode)
+        return calls
 
-    def _forms_with(self, stamp: int) -> dict[bytes, list[tuple[bytes, bytes, _Known[T]]]]:
-        forms: dict[bytes, list[tuple[bytes, bytes, _Known[T]]]] = {}
-        for head, (target, middle, tail, decode_arguments, models) in self._by_head.items():
-            if ending := _endings(stamp).get(header := head[:1]):
-                end = tail + ending
-                known = target, slice(middle.start, -len(end)), end, decode_arguments, models
-                forms.setdefault(_STAMPED + head[1:], []).append((header, ending, known))
-        return forms
+
+class StampedCalls[T]:
+    """The usual calls with one stamp. Forms with different numbers of fields then share a head."""
+
+    def __init__(self, stamp: int, forms: dict[bytes, _Known[T]], decode: _Decode[T]) -> None:
+        self.stamp, self._decode_unstamped = stamp, decode
+        self._plain: dict[bytes, list[_Known[T]]] = {}
+        self._with_models: dict[bytes, list[tuple[bytes, bytes]]] = {}
+        """For each form, its own header and what the stamp adds."""
+        for head, (target, middle, tail, decode_arguments, models) in forms.items():
+            if (ending := _endings(stamp).get(header := head[:1])) is None:
+                continue
+            key, end = _STAMPED + head[1:], tail + ending
+            if models is None:
+                known = target, slice(middle.start, -len(end)), end, decode_arguments, None
+                self._plain.setdefault(key, []).append(known)
+            else:
+                self._with_models.setdefault(key, []).append((header, ending))
+
+    def decode(self, data: bytes, level: int) -> tuple[T, Sequence[Any]] | None:
+        """Like `UsualCalls.decode`, for a call that has to have the stamp."""
+        try:
+            head = data[: data[1] - _HEAD_OFFSET]
+            for target, middle, tail, decode_arguments, _ in self._plain.get(head, ()):
+                if data.endswith(tail):
+                    return target, decode_arguments(data[middle])
+        except Exception:  # See `UsualCalls.decode`.
+            return None
+        for header, ending in self._with_models.get(head, ()):
+            # If the ending only seems to match, what remains does not decode.
+            if data.endswith(ending) and (
+                usual := self._decode_unstamped(header + data[1 : -len(ending)], level)
+            ):
+                return usual
+        return None
