@@ -30,18 +30,19 @@ def hints_of(function: Callable[..., Any], machine: object) -> dict[str, Any]:
     Raises:
         UsageError: An annotation cannot be evaluated.
     """
+    plain, name = getattr(function, "__func__", function), getattr(function, "__name__", "")
+    bases = type(machine).__mro__
+    owner = next((each for each in bases if original_function(vars(each).get(name)) is plain), None)
+    # An annotation that is text cannot see the parameters of `class Box[T]` by itself.
+    parameters = {each.__name__: each for each in getattr(owner, "__type_params__", ())}
     try:
-        hints = typing.get_type_hints(function, include_extras=True)
+        hints = typing.get_type_hints(function, localns=parameters or None, include_extras=True)
     except NameError as error:
         raise UsageError(f"{function.__qualname__}: {error}: {TYPE_CHECKING_ADVICE}") from None
-    if not isinstance(machine, GenericMachine):
+    if owner is None or not isinstance(machine, GenericMachine):
         return hints
-    plain = getattr(function, "__func__", function)
-    found = type_arguments(machine)
-    for base in type(machine).__mro__:
-        if original_function(base.__dict__.get(plain.__name__)) is plain:
-            return {name: substituted(hint, found.get(base, {})) for name, hint in hints.items()}
-    return hints
+    bindings = type_arguments(machine).get(owner, {})
+    return {key: substituted(hint, bindings) for key, hint in hints.items()}
 
 
 def type_arguments(machine: object) -> dict[type, dict[Any, Any]]:
