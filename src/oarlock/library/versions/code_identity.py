@@ -112,14 +112,13 @@ def survey_code(adapter: MachineAdapter) -> Survey:
     served, by_name, upgrades = adapter.backend.machine, adapter.commands.by_name, adapter.commands.upgrades
     methods = _methods(adapter)
     others = [type(each).__init__ for each in (served, *adapter.parts)] + [each for _, each in upgrades]
-    with_bodies = [name for name in by_name if adapter.executor is not None and not name.startswith(BUILT_IN)]
 
     reach = _Reach(adapter)
     command_roots = {name: reach.add(*each) for name, each in methods.items()}
     other_roots = [reach.add(each) for each in others]
     logic_roots = {name: reach.add(*each, is_logic=True) for name, each in methods.items()}
     upgrade_roots = {reach.add(each, is_logic=True): version for version, each in upgrades}
-    body_roots = {name: reach.add(by_name[name].method, is_logic=True) for name in with_bodies}
+    body_roots = {name: reach.add(by_name[name].method, is_logic=True) for name in _with_bodies(adapter)}
     validators, constraints = validation_in(reach.classes)
     validator_roots = [reach.add(each, is_logic=True) for each in validators]
     found = reach.follow()
@@ -145,6 +144,13 @@ def survey_code(adapter: MachineAdapter) -> Survey:
         crc32(ascii(sorted(_constant_defaults(reach.classes))).encode()),
         {name: details[root] for name, root in logic_roots.items()},
     )
+
+
+def _with_bodies(adapter: MachineAdapter) -> list[str]:
+    """Return the application's commands if only the leader runs them, and otherwise none."""
+    if adapter.executor is None:
+        return []
+    return [name for name in adapter.commands.by_name if not name.startswith(BUILT_IN)]
 
 
 def _methods(adapter: MachineAdapter) -> dict[str, tuple[Any, object]]:

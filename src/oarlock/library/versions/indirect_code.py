@@ -51,19 +51,12 @@ def reached_by_commands(adapter: MachineAdapter, named: Container[str]) -> tuple
         named: The `detail_of` the functions that are left out, together with their constants.
     """
     machines = [adapter.backend.machine, *adapter.parts]
-    roots = [method for each in machines for method in methods_of(each, COMMANDS)]
-    roots += [cls for each in adapter.commands.by_name.values() for cls in each.spec.classes]
-    roots += adapter.backend.classes()
-    roots += [enum for each in roots for enum in _enums_of(each)]
-    roots += [value for each in machines for value in attributes(each).values() if not is_machine(value)]
-    reach = Reach(Program(map(type, machines)), roots)
+    reach = Reach(Program(map(type, machines)), _roots(adapter, machines))
     # `Reach` goes by names, so any call of `super().__init__` leads it to these, which no command runs.
     own = {vars(base).get(name) for each in machines for base in type(each).__mro__ for name in CONSTRUCTORS}
-    enums = [each for each in reach.code() if isinstance(each, EnumType)]
-    tables = [*reach.data, *((each.__name__, _values_of(each)) for each in enums)]
-    tables += [(name, (each.args, each.keywords)) for name, each in reach.data if type(each) is partial]
     functions = [each for each in reach.functions if each not in own]
     names = {name for each in functions for code in codes_in(each.__code__) for name in code.co_names}
+    tables = _named_data(reach)
     if not adapter.backend.is_derived:  # Otherwise, the snapshots know which attributes are settings.
         tables += [each for each in attributes(machines[0]).items() if each[0] in names]
     values = [each for each in tables if type(each[1]) in _TABLES]
@@ -71,10 +64,32 @@ def reached_by_commands(adapter: MachineAdapter, named: Container[str]) -> tuple
     for function in functions:
         with_constants = function in indirect and _is_likely_to_run(function, names)
         values += _values_read_by(function, with_constants=with_constants)
+    return sorted({*indirect.values()}), _texts_of(values)
+
+
+def _roots(adapter: MachineAdapter, machines: list[Any]) -> list[Any]:
+    """Return the methods, classes and objects from which the search for functions begins."""
+    roots: list[Any] = [method for each in machines for method in methods_of(each, COMMANDS)]
+    roots += [cls for each in adapter.commands.by_name.values() for cls in each.spec.classes]
+    roots += adapter.backend.classes()
+    roots += [enum for each in roots for enum in _enums_of(each)]
+    roots += [value for each in machines for value in attributes(each).values() if not is_machine(value)]
+    return roots
+
+
+def _named_data(reach: Reach) -> list[tuple[str, Any]]:
+    """Return the data that the code names, with the values of its enums and the arguments of its partials."""
+    enums = [each for each in reach.code() if isinstance(each, EnumType)]
+    tables = [*reach.data, *((each.__name__, _values_of(each)) for each in enums)]
+    tables += [(name, (each.args, each.keywords)) for name, each in reach.data if type(each) is partial]
+    return tables
+
+
+def _texts_of(values: list[tuple[str, Any]]) -> list[str]:
+    """Return the name and the checksum of each plain value, as sorted texts."""
     distinct = {(name, id(value)): value for name, value in values}  # Many functions may name a large table.
     readable = [(name, _without_proxies(value)) for (name, _), value in distinct.items()]
-    texts = {f"{name}={checksum_of(value)}" for name, value in readable if _is_plain(value)}
-    return sorted({*indirect.values()}), sorted(texts)
+    return sorted({f"{name}={checksum_of(value)}" for name, value in readable if _is_plain(value)})
 
 
 def _is_likely_to_run(function: FunctionType, names: Container[str]) -> bool:

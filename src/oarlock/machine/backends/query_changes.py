@@ -118,6 +118,10 @@ class QueryChanges:
             _undo(self._owners[change.path], change)
         gone = {(path, name) for path, name, _ in undone}
         stored, shared = ([each for each in names if each not in gone] for names in (stored, shared))
+        self._keep(stored, shared, obstacle)
+
+    def _keep(self, stored: list[tuple[str, str]], shared: list[tuple[str, str]], obstacle: str) -> None:
+        """Make the attributes that stay changed local, and fail the query if commands depend on one."""
         # A command that computes names could use any attribute, which is no reason to fail a query.
         named = [(path, name) for path, name in shared if self._commands_name(name)]
         if obstacle == _UNKNOWN_WRITE:  # That object is often new, as in a cache that commands invalidate.
