@@ -91,6 +91,6 @@ def warn_if_unoptimized() -> None:
         print(
             f"warning: the Python in {sys.base_prefix} is not an optimized build (--enable-optimizations), "
             "which slows Oarlock down.\n"
-            "To use your distribution's Python: make clean setup PYTHON=/usr/bin/python3",
+            "To use another one: make clean setup PYTHON=/path/to/python3.15",
             file=sys.stderr,
         )

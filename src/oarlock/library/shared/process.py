@@ -40,7 +40,7 @@ _log = logging.getLogger("oarlock.library")
 _REFUSAL_SECONDS = 1.0
 """How long the process stays alive to report a startup failure to workers."""
 _YOUNG_OBJECTS = 20_000
-"""How many new objects start a garbage collection. With Python's default of 700, the objects of concurrent
+"""How many new objects start a garbage collection. With Python's default of 2,000, the objects of concurrent
 calls survive into the oldest generation, whose collections visit the whole state."""
 
 

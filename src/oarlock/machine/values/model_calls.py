@@ -29,7 +29,7 @@ from oarlock.machine.values.gate import Passed
 _KEPT_MAX, _KEPT_BYTES_MAX = 32, 2048
 """The number of calls whose arguments wait to be applied, and the size of each.
 
-Python collects garbage whenever a few hundred more objects exist than before. More waiting copies would cause
+Python collects garbage whenever 2,000 more objects exist than before. More waiting copies would cause
 collections even if the state does not grow, and those cost more than validating the arguments again.
 """
 _LAST_FIELDS = 0, False, True
