@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import oarlock
+from oarlock.machine.direct_calls import original_function
 from oarlock.machine.values.generics import hints_of
 
 
@@ -19,4 +20,4 @@ class Crate(Box[int]):
 def test_an_annotation_that_is_text_sees_the_parameters_of_its_class():
     [parameter] = Box.__type_params__
     for machine in (Box(), Crate()):
-        assert hints_of(machine.put, machine) == {"item": parameter, "return": list[parameter]}
+        assert hints_of(original_function(Box.put), machine) == {"item": parameter, "return": list[parameter]}
