@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.batteries import Dict
 from oarlock.library.member import snapshot_timing
 from oarlock.machine.built_in.tenure import AUTOMATIC
 from tests.library.deployment import test_deployment
@@ -111,6 +112,39 @@ async def test_an_edit_takes_effect_on_all_members_at_once(shops) -> None:
     assert [await deposit(shops[name]) for name in "abc"] == [399, 498, 597]
     await shops["a"].wait_for_leader()
     await until(lambda: shops["a"].machine.balance == 597)
+
+
+def bank_with_holds(fee: int) -> Any:
+    class Holding(bank(fee)):  # type: ignore[misc]
+        holds: Dict[str, int]
+
+        def __init__(self) -> None:
+            self.holds = Dict[str, int]()
+
+        @oarlock.command
+        def hold(self, ttl: float) -> None:
+            self.holds.set("oar", 1, ttl)
+
+        @oarlock.query
+        def is_held(self) -> bool:
+            return "oar" in self.holds
+
+    return Holding
+
+
+async def test_a_member_with_a_battery_stands_by_while_a_key_expires(shops, monkeypatch) -> None:
+    monkeypatch.setattr(snapshot_timing, "PAUSE_SECONDS", 0.01)  # Each pause counts the battery's items.
+    await shops.start("abc", bank_with_holds(0), build=None)
+    await shops["b"].submit(type(shops["b"].machine).hold, 1000)
+    await shops.deploy("a", edited := bank_with_holds(1), build=None)
+    assert [await deposit(shops[name]) for name in "abc"] == [100, 200, 300]
+    await shops["a"].submit(edited.hold, 0.1)
+    async for is_held in shops["a"].watch(edited.is_held):
+        if not is_held:
+            break
+    assert shops["a"].health()
+    await shops.deploy("b", edited, build=None)
+    assert [await deposit(shops[name]) for name in "abc"] == [399, 498, 597]
 
 
 async def test_all_members_execute_while_each_has_another_build(shops) -> None:

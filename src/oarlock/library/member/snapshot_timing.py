@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
-from oarlock.errors import Stopped, StorageError, with_code
+from oarlock.errors import Busy, Stopped, StorageError, with_code
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.replica_check import ReplicaCheck
 from oarlock.library.member.snapshot_budget import ShrinkWatch, SnapshotBudget
@@ -70,7 +70,8 @@ class SnapshotTiming:
                 self._check.restorable = 0  # A failed attempt is not repeated until the state changes.
                 with suppress(StorageError, Stopped):  # The runtime has logged the error.
                     budget.spend((await runtime.write_snapshot()).size)
-            await shrinking.check(may_snapshot)
+            with suppress(Busy):  # A member that stands by hides its state.
+                await shrinking.check(may_snapshot)
 
     def prepare_close(self) -> None:
         """Decide what the next start will need. Call this before the runtime closes."""
