@@ -26,10 +26,11 @@ from oarlock.lab.responses import answer_to
 CACHE = Path(__file__).resolve().parent.parent / "build" / "lab"
 
 # Update these pins together: the wheel only loads in a Pyodide with the same Python version and ABI.
-PYODIDE, MSGSPEC = "314.0.8", "0.22.0"
+# Pyodide has an older Python than Oarlock requires, so the modules in `sources` have to run on both.
+PYODIDE, MSGSPEC = "314.0.8", "0.23.0"
 PYTHON, ABI = "314", "2026_0"
 PYODIDE_SHA256 = "9a52704e0ae5b07aaacb8e4fed9f1658e8024694a078695ea45ac79dee4cefcb"
-MSGSPEC_SHA256 = "a66b1766311e42371e509c996c3933b161c7ae0eabdf361af5316dec197e1022"
+MSGSPEC_SHA256 = "1836f50ad87e7c56600b648a1b75c3bbcce62835cb1f489435fc5fee8d068831"
 
 NOTICE = f"""This folder contains unmodified files of Pyodide {PYODIDE} (Mozilla Public License 2.0; source:
 github.com/pyodide/pyodide), which includes CPython (Python Software Foundation License).

@@ -32,9 +32,9 @@ STAGE = ROOT / "build/site"
 DOWNLOADS = ROOT / "build/downloads"
 SITE = ROOT / "site"
 
-MERMAID = "12.4.1"
+MERMAID = "13.0.0"
 MERMAID_INTEGRITY = (
-    "sha512-8uCLCSeow+N6CrNzAB54lbNFipC1DOPXZeOTeSlfvJaNUohg0A9eebmJNxs4Ik/OyEDqmF2thvyCzkwkmNnTtg=="
+    "sha512-0Uk8PJOpT+swi1Pl+tuja0rpeBFNpC8KXNQwFqyBvggxR3ywmM6fA4JJDSJCTjFvPHSjlly7dsuedjHZR4GGIQ=="
 )
 
 CODE_OR_LINK = re.compile(

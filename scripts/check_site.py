@@ -178,7 +178,7 @@ class Visitor:
 
     def check_search(self, query: str, expected: str, screen: str, scheme: str) -> None:
         with self.visit("security/", screen, scheme, True, "search") as page:
-            page.locator(".md-search__button" if screen == "desktop" else "header [for=__search]").click()
+            page.get_by_role("banner").get_by_role("button", name="Search").click()
             page.get_by_role("combobox").fill(query)
             results = page.get_by_role("listbox").locator(f"li:nth-child(-n+3) > a[href*='/{expected}']")
             expect(results.first, f"a search for {query} does not find {expected}").to_be_visible()

@@ -16,8 +16,10 @@ function fix() {
   // The search dialog has a shadow root, in which its results scroll.
   for (const { shadowRoot } of document.body.children) {
     if (!shadowRoot) continue;
-    observer.observe(shadowRoot, { childList: true, subtree: true });
+    observer.observe(shadowRoot, { childList: true, subtree: true, attributeFilter: ["aria-labelledby"] });
     shadowRoot.querySelector("[role=listbox]")?.closest("[tabindex='-1']")?.setAttribute("tabindex", "0");
+    // The name of a result has to contain its visible text, and the theme's label is only a part of that.
+    for (const result of shadowRoot.querySelectorAll("[role=option]")) result.removeAttribute("aria-labelledby");
   }
 }
 
