@@ -100,7 +100,7 @@ class BuildTracker:
     @property
     def is_unmigrated(self) -> bool:
         """Whether this member's commands and queries have to wait for its upgrades."""
-        if self._adapter.version >= self._adapter.code_version:
+        if self._adapter.cluster_version.number >= self._adapter.code_version:
             return self.is_rehearsing
         # In an open tenure, the version changes as it does without builds.
         follows_build = self.tenure.build if self.own.is_automatic else self.own.name and self.tenure.number

@@ -90,12 +90,12 @@ class QueryChanges:
 
     def run[T](self, query: Callable[[], T]) -> T:
         """Run a query. Raises `UsageError` if it has changed the state in a way that cannot be undone."""
-        outlines = [*map(_outline, self._owners.values())]
+        outlines = [(path, owner, _outline(owner)) for path, owner in self._owners.items()]
         try:
             return query()
         finally:
             changes: list[_Change] = []
-            for (path, owner), before in zip(self._owners.items(), outlines, strict=True):
+            for path, owner, before in outlines:
                 if not _is_unchanged(owner, before):
                     names = _changed_names(owner, before) - self._internals[path]
                     changes += [_Change(path, name, before) for name in sorted(names)]

@@ -63,7 +63,7 @@ class OnEveryMember:
         adapter = self._adapter
         record, last_run, sessions = adapter.fingerprints.add, adapter.last_run, adapter.sessions
         loans, tenure, parts = adapter.loans, adapter.extensions.tenure, adapter.commands.original_parts
-        decode_usual = self._usual_decoder(dispatcher, commands)
+        decode_usual, unpacked = self._usual_decoder(dispatcher, commands), None
         for command in commands:
             adapter.running = command
             if command.time > sessions.now:
@@ -77,7 +77,9 @@ class OnEveryMember:
                 if adapter.extensions.tenure is not tenure:
                     decode_usual = None
                 continue
-            (name, method, spec), arguments = usual
+            target, arguments = usual
+            if target is not unpacked:  # Unpacking a named tuple is slow.
+                name, method, spec = unpacked = target
             last_run[name] = adapter.changed_at = index = command.index
             loans.direct = spec.is_built_in
             try:
