@@ -133,7 +133,8 @@ def show_logs(page: Page) -> None:
 
 def members(page: Page) -> list[str]:
     """Return the accessible names of the members in the ring."""
-    return page.locator("#ring .member").evaluate_all("all => all.map(one => one.getAttribute('aria-label'))")
+    names = page.locator("#ring .member").evaluate_all("all => all.map(one => one.ariaLabel)")
+    return [each.partition("; shown as ")[0] for each in names]
 
 
 def leader(page: Page) -> str:

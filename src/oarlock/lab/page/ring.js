@@ -122,7 +122,7 @@ export class Ring {
     node.whole = svg(
       "g",
       { role: "button", tabindex: 0, transform: `translate(${x} ${y})`, onclick: act, onkeydown: pressed(act) },
-      ...Object.values(node),
+      ...Object.values(node).flatMap((part) => [part, " "]), // Without spaces, the texts would read as one word.
     );
     say(node.title, name(id));
     this.members.append(node.whole);
@@ -148,10 +148,10 @@ export class Ring {
     set(node.track, "display", parts.has("timers") ? null : "none");
     set(node.whole, "class", `member ${role}${outside ? " outside" : ""}${view.marks.includes(name(id)) ? " marked" : ""}`);
     const label = parts.has("commit") ? memberName(id, state) : [name(id), role, node.term.textContent].filter(Boolean).join(", ");
-    set(node.whole, "aria-label", `${label}${outside ? ", not in the cluster" : ""}`);
     set(node.whole, "aria-pressed", String(view.member === id && parts.has("actions")));
     const where = outside ? "not in the cluster" : role;
     say(node.role, `${role === "leader" ? "★ " : ""}${where}${member.slow_disk ? ", slow disk" : ""}`);
+    nameButton(node.whole, `${label}${outside ? ", not in the cluster" : ""}`);
   }
 
   drawMessage(message, time, view) {
@@ -179,14 +179,20 @@ export class Ring {
       message.lost && "lost",
       view.message === message.id && "chosen",
     ].filter(Boolean).join(" "));
-    set(dot, "aria-label", messageName(asDrawn(message, view.parts)) + (message.lost ? `, lost: ${message.lost.why}` : ""));
-    if (message.lost && dot.lastChild.textContent !== "✕") dot.append(svg("text", { class: "cross", y: 7 }, "✕"));
+    if (message.lost && dot.lastChild.textContent !== "✕") dot.append(" ", svg("text", { class: "cross", y: 7 }, "✕"));
+    nameButton(dot, messageName(asDrawn(message, view.parts)) + (message.lost ? `, lost: ${message.lost.why}` : ""));
   }
 
   newMessage(message, parts) {
     const act = () => this.tapMessage(message.id);
     return svg("g", { role: "button", onclick: act, onkeydown: pressed(act) }, ...messagePicture(message, parts));
   }
+}
+
+/** Name a drawn button. The name includes the visible text, because that is what a user of voice control says. */
+function nameButton(button, description) {
+  const shown = [...button.querySelectorAll("text")].map((text) => text.textContent).filter(Boolean).join(" ");
+  set(button, "aria-label", shown ? `${description}; shown as ${shown}` : description);
 }
 
 /** Return the elements of a member, around the origin. */
