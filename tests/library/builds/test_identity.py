@@ -259,6 +259,12 @@ def test_a_build_covers_a_lazy_import_whether_or_not_it_has_run(tmp_path, monkey
     assert build(1) == build(1, has_run=True) != build(2)
 
 
+def test_hosts_may_differ_in_constants_but_not_in_indirect_code(identity) -> None:
+    shared = identity(BANK).shared_by_hosts
+    assert identity(BANK.replace("FEE = 1", "FEE = 2").replace("tax=3", "tax=4")).shared_by_hosts == shared
+    assert identity(BANK.replace("return 40", "return 65")).shared_by_hosts != shared
+
+
 def test_a_frozendict_is_a_setting(identity) -> None:
     source = BANK.replace('{"oar": 5}', "frozendict(oar=5)")
     edited = identity(source.replace("oar=5", "oar=6"))

@@ -193,7 +193,10 @@ def test_a_tie_between_two_equal_source_files_is_no_deployment_once_it_lasts() -
     assert [rules.must_open(two, FIRST, reports, is_lasting=each) for each in (False, True)] == [False, True]
 
 
-@pytest.mark.parametrize(("shared", "opens"), [({}, False), ({"files": 7}, True), ({"bytecode": 7}, True)])
+@pytest.mark.parametrize(
+    ("shared", "opens"),
+    [({}, False), ({"files": 7}, True), ({"bytecode": 7}, False), ({"bytecode": 1}, True)],
+)
 def test_three_edits_wait_for_their_deployment_to_go_on_but_three_hosts_do_not(shared, opens) -> None:
     reports = automatic(1, 2, 3)
     reports |= {member: replace(reports[member], **shared) for member in (2, 3)}

@@ -30,6 +30,7 @@ from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.versions import SWITCH
 
 _PYTHON = "the version of Python"
+_INDIRECT = "a function that commands call indirectly"
 _NAMES_MAX = 5
 
 
@@ -47,6 +48,11 @@ class BuildIdentity(NamedTuple):
     @property
     def checksums(self) -> tuple[int, ...]:
         return tuple(sorted([*self.commands.values(), *self.inputs.values(), *self.declarations.values()]))
+
+    @property
+    def shared_by_hosts(self) -> int:
+        """A checksum of those `inputs` and `declarations` that only an edit can change."""
+        return checksum([self.inputs.get(_INDIRECT), self.declarations])
 
     def is_unchanged(self, command: str, other: Collection[int]) -> bool:
         """Whether a command has the same effect in the build with some `checksums`."""
@@ -108,7 +114,7 @@ def _automatic_build(adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     with suppress(Exception):  # Looking at an object can run any code of its class.
         functions, values = reached_by_commands(adapter, survey.named_functions)
         inputs["a table, an enum or a global setting"] = values
-        inputs["a function that commands call indirectly"] = functions
+        inputs[_INDIRECT] = functions
     declarations: dict[str, object] = {
         "the type of the state": {path: _stable(each) for path, each in schema.state.items()},
         "a declaration of the class": (declared.version, schema.retired, sorted(declared.skip)),

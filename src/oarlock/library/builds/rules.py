@@ -156,7 +156,7 @@ class Report(msgspec.Struct, frozen=True):
     files: int = 0
     """Its `Code.sources`."""
     bytecode: int = 0
-    """Its `Survey.bytecode`."""
+    """A checksum of its code that no setting and no named constant changes."""
 
     @property
     def identity(self) -> Build:
@@ -298,8 +298,9 @@ def must_open(configuration: Configuration, tenure: Tenure, reports: Reports, *,
         return True
     # Different edits, as in a deployment beside a canary, may well give different answers.
     files = {member: each.files for member, each in reports.items()}
-    bytecode = {member: each.bytecode for member, each in reports.items()}
-    is_one_program = any(agreed_value(configuration, each) is not None for each in (files, bytecode))
+    # A majority would not do here, because an edit of a constant leaves the bytecode of the code before it.
+    bytecode = {each.bytecode for member, each in reports.items() if member in configuration.voters}
+    is_one_program = len(bytecode) == 1 or agreed_value(configuration, files) is not None
     is_due = is_lasting or (is_one_program and len(configuration.voters) > 2)
     return is_due and is_split(configuration, tenure, reports)
 

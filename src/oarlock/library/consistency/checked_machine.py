@@ -95,8 +95,8 @@ class CheckedMachine:
     ) -> None:
         self.adapter = adapter
         survey = survey_code(adapter)
-        self.code, self.bytecode = survey.code, survey.bytecode
         identity = identify_build(build or "", adapter, survey)
+        self.code, self.bytecode = survey.code, survey.bytecode ^ identity.shared_by_hosts
         self.tracker = BuildTracker(adapter, identity, self._is_replay_unconfirmed, self._last_recorded)
         may_execute = (lambda index: True) if build is None else self.tracker.may_execute
         self._dispatcher = Dispatcher(adapter, may_execute)
