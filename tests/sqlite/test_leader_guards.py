@@ -20,7 +20,7 @@ async def test_an_abandoned_batch_is_not_logged(cluster: Cluster) -> None:
     replica = await cluster.start(Shop)
     runtime = runtime_of(replica)
     calling = asyncio.ensure_future(replica.submit(Shop.hang, "slow"))
-    await until(lambda: runtime.sequencer._slow)
+    await until(lambda: runtime.sequencer._slow and runs)
     runtime.set_unverified(True)  # The batch has read a state that is now in doubt.
     runtime.sequencer.advance(runtime.raft.now)
     runtime.set_unverified(False)
