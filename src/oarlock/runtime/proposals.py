@@ -69,6 +69,7 @@ first proposal.
 
 _TAG = struct.Struct(">QQ")
 TAG_BYTES = _TAG.size
+_UNTAGGED = slice(TAG_BYTES, None)
 _QUEUED: Term = 0
 ANY: Term = 0
 """The value of `only_in` for a proposal that may be appended in any term."""
@@ -365,7 +366,7 @@ class Proposals:
             ours[place] = tag
             place += count
         commands = [
-            Command(entry.index, entry.term, entry.data[TAG_BYTES:], request, entry.time)
+            Command(entry.index, entry.term, entry.data[_UNTAGGED], request, entry.time)
             for entry, request in zip(entries, requests, strict=True)
         ]
         return commands, ours

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from itertools import repeat
-from operator import attrgetter
 
 import msgspec
 
@@ -333,5 +331,4 @@ def _version_in(tenure: Tenure, entry: Entry) -> int:
 
 
 def _may_begin_tenure(entries: Sequence[Entry]) -> bool:
-    data = map(attrgetter("data"), entries)
-    return any(map(bytes.startswith, data, repeat(BEGIN_TENURE_PREFIX), repeat(TAG_BYTES)))
+    return BEGIN_TENURE_PREFIX in b"".join([entry.data for entry in entries])
