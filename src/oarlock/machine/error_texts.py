@@ -7,6 +7,12 @@ from __future__ import annotations
 
 from oarlock.errors import CommandFailed, with_code
 
+FRAMES = "__oarlock_frames__"
+"""The attribute in which a `CommandFailed` keeps the `frames_note` of a cause that has lost its traceback.
+
+The cause cannot have the note itself, because the application may raise it again, or keep it in its state.
+"""
+
 
 def command_failure(text: str) -> CommandFailed:
     """Return the failure of a command, given the class name and the message of its exception as one text.

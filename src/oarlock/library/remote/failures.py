@@ -26,7 +26,7 @@ from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed, ResultToo
 from oarlock.library.remote.exception_data import DataEncoder, decode_data, is_record_or_enum
 from oarlock.library.remote.wire_names import pinned_class, pinned_module
 from oarlock.library.type_reference import module_of
-from oarlock.machine.execution.causes import FRAMES
+from oarlock.machine.error_texts import FRAMES
 
 _TEXT_MAX = 10_000
 """The maximum length of a transmitted text, in characters. Longer texts are truncated."""

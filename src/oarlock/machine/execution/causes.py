@@ -12,17 +12,12 @@ from oarlock.errors import OarlockError, UsageError, WrongVersion
 from oarlock.machine.analysis.contents import Program
 from oarlock.machine.backends.entries import Failed, Fault
 from oarlock.machine.built_in.sessions import FAILED, Outcome
-from oarlock.machine.error_texts import command_failure
+from oarlock.machine.error_texts import FRAMES, command_failure
 from oarlock.machine.values.calls import Call
 
 _TEXT_MAX, _CAUSE_BYTES_MAX = 1 << 16, 1 << 18
 _FRAMES_MAX = 4
 _NOTED_FRAMES_MAX = 12
-FRAMES = "__oarlock_frames__"
-"""The attribute in which a `CommandFailed` keeps the `frames_note` of a cause that has lost its traceback.
-
-The cause cannot have the note itself, because the application may raise it again, or keep it in its state.
-"""
 _RECENT_MAX, _RECENT_BYTES_MAX = 10_000, 16 << 20
 """How many exceptions of sessions are kept for retries. Sessions store only their messages."""
 
