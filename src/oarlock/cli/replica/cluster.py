@@ -212,9 +212,9 @@ def _explain_changes(paths: list[Path]) -> None:
 
 
 @command("remove")
-@click.argument("words", nargs=-1, required=True, metavar="[DATA_DIR] NAME")
+@click.argument("name", nargs=-1, required=True, metavar="[DATA_DIR] NAME")
 @_admin_file
-def _remove(words: tuple[str, ...], config: Path | None) -> None:
+def _remove(name: tuple[str, ...], config: Path | None) -> None:
     """Remove a member permanently.
 
     For Replicas in your own program, give the DATA_DIR of any running member. For ready members, give
@@ -224,19 +224,21 @@ def _remove(words: tuple[str, ...], config: Path | None) -> None:
     from oarlock.library.remote.settings import find_endpoints
     from oarlock.ready.membership import remove_host
 
-    *directories, name = words
+    *directories, member = name
     if len(directories) > 1:
         raise UsageError("remove one member at a time: oarlock replica remove DATA_DIR NAME")
     if directories:
         _refuse_both(config)
-        return remove_member(Path(directories[0]), name)
+        return remove_member(Path(directories[0]), member)
     if config is None and not os.environ.get("OARLOCK_CLUSTER"):
         raise UsageError("give DATA_DIR before the name, or --config admin.toml, or set OARLOCK_CLUSTER")
     admin = _admin_path(config)
     changed = with_cluster(
-        find_endpoints(admin), _CHANGE_SECONDS, lambda access: remove_host(access, admin, name)
+        find_endpoints(admin), _CHANGE_SECONDS, lambda access: remove_host(access, admin, member)
     )
-    click.echo(f"{name} was removed. Delete its file on its host: the certificate and the tokens stay valid.")
+    click.echo(
+        f"{member} was removed. Delete its file on its host: the certificate and the tokens stay valid."
+    )
     _explain_changes(changed)
 
 
