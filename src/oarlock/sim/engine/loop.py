@@ -208,7 +208,8 @@ class ProcessLoop(asyncio.AbstractEventLoop):
     def abandoned(self, generator: AsyncGenerator[Any, Any]) -> None:
         """Close an unfinished async generator, unless the process is dead."""
         if not self.dead:
-            self.call_soon(self.create_task, generator.aclose())
+            # The callback is dropped if the process dies first, and an unused `aclose()` would warn.
+            self.call_soon(lambda: self.create_task(generator.aclose()))
 
     def enter(self, run: Callable[..., object], *arguments: Any) -> None:
         """Run a callback in this process. A paused process defers the callback, and a dead one drops it."""
