@@ -309,7 +309,7 @@ def test_mypy_accepts_the_guides_and_finds_wrong_calls(programs: Path) -> None:
     configuration.write_text(
         f"[mypy]\nstrict = true\nmypy_path = {ROOT / 'src'}\n[mypy-oarlock.*]\nfollow_imports = silent\n"
         "[mypy-django.*]\nignore_missing_imports = true\n"  # it has no annotations
-        "[mypy-beat,store.*]\ndisallow_subclassing_any = false\n"
+        "[mypy-beat,store.*]\ndisallow_subclassing_any = false\ndisallow_untyped_decorators = false\n"
     )
     # The cache outlives the run, so mypy analyzes only the modules that have changed since.
     options = ["--config-file", str(configuration), "--cache-dir", str(ROOT / ".mypy_cache/guides")]
@@ -336,6 +336,7 @@ def test_pyright_accepts_the_guides_and_finds_wrong_calls(programs: Path) -> Non
         "include": ["*.py", "store"],
         "extraPaths": [str(ROOT / "src")],
         "typeCheckingMode": "standard",
+        "useLibraryCodeForTypes": False,  # Django has no annotations, and pyright guesses wrong for `task`.
     }
     (programs / "pyrightconfig.json").write_text(json.dumps(settings))
     command = [sys.executable, "-m", "basedpyright", "--outputjson", "--pythonpath", sys.executable]
