@@ -336,7 +336,10 @@ def test_pyright_accepts_the_guides_and_finds_wrong_calls(programs: Path) -> Non
         "include": ["*.py", "store"],
         "extraPaths": [str(ROOT / "src")],
         "typeCheckingMode": "standard",
-        "useLibraryCodeForTypes": False,  # Django has no annotations, and pyright guesses wrong for `task`.
+        # Django's `task` has no annotations, so pyright takes a task for a plain function.
+        "executionEnvironments": [
+            {"root": "store", "extraPaths": [".", str(ROOT / "src")], "reportFunctionMemberAccess": "none"}
+        ],
     }
     (programs / "pyrightconfig.json").write_text(json.dumps(settings))
     command = [sys.executable, "-m", "basedpyright", "--outputjson", "--pythonpath", sys.executable]
