@@ -6,15 +6,17 @@ These tests run etcd instead of Oarlock, so that they test only the harness.
 from __future__ import annotations
 
 import os
-import select
 import shutil
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import pytest
 
 from oarlock.server.processes import PortReservation, ProcessCluster, ProcessError, http_get
+from tests.polling import insist
 
 pytestmark = pytest.mark.processes
 
@@ -68,15 +70,16 @@ time.sleep(600)
         [sys.executable, "-c", program], stdout=subprocess.PIPE, text=True, env={**os.environ, "PATH": path}
     ) as starter:
         assert starter.stdout is not None
-        pidfd = os.pidfd_open(int(starter.stdout.readline()))
+        member = psutil.Process(int(starter.stdout.readline()))
         starter.kill()
     if late:
         (tmp_path / "ended").write_text("yes\n")
-    waiting = select.poll()
-    waiting.register(pidfd, select.POLLIN)
-    ended = waiting.poll(60_000)
-    os.close(pidfd)
-    assert ended
+
+    def has_ended() -> None:
+        with suppress(psutil.NoSuchProcess):
+            assert member.status() == psutil.STATUS_ZOMBIE
+
+    insist(has_ended)
 
 
 async def test_a_frozen_member_does_not_answer_until_it_is_thawed(tmp_path: Path, etcd_binary: str) -> None:
