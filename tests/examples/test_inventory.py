@@ -61,6 +61,7 @@ RUN_BY = {
     "docs/guide/library/structures.md": [REMOTE] * 3,
     "docs/guide/library/sync.md": [DOCS],
     "docs/guide/library/test-your-state-machine.md": [DOCS, LIBRARY, LIBRARY, LIBRARY, DOCS],
+    "docs/guide/library/timers.md": ["library/member/test_timers.py"] * 3,
     "docs/guide/library/transactions.md": [REMOTE] * 3,
     "docs/guide/library/web.md": ["examples/test_orders.py"] * 6,
     "docs/guide/library/work-queue.md": [REMOTE] * 3,

@@ -347,8 +347,10 @@ def test_an_exception_at_any_point_leaves_nothing_for_the_next_command(ending: A
     """An asynchronous exception arrives when a function begins, or when one that is written in C returns."""
     teller, left = Teller(expire_on_commit=False), 0
 
-    def interrupt(frame: Any, event: str, _: Any) -> None:
+    def interrupt(frame: Any, event: str, function: Any) -> None:
         nonlocal left
+        if event == "c_return" and function.__name__ == "__enter__":
+            return  # Python lets none arrive between taking a lock and entering its `with` block.
         module = frame.f_globals.get("__name__", "")
         is_below = module.startswith("oarlock.sqlite.") and module != "oarlock.sqlite.calls"
         if event in ("call", "c_return") and not is_below and (left := left - 1) == 0:
