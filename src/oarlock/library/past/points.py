@@ -13,9 +13,10 @@ from oarlock.errors import UsageError
 from oarlock.library.past.past import Past, command_of
 from oarlock.library.past.typed_times import parse_time
 from oarlock.library.versions.logged_calls import call_in
-from oarlock.machine.built_in.tenure import runs_application
+from oarlock.machine.built_in.tenure import BEGIN_TENURE_PREFIX, runs_application
 from oarlock.machine.versions import SWITCH, mark_of
 from oarlock.raft.types import COMMAND, Entry
+from oarlock.runtime.proposals import TAG_BYTES
 from oarlock.runtime.status import moment
 
 _log = logging.getLogger("oarlock.library")
@@ -189,7 +190,8 @@ def boundary_at(past: Past, time: float) -> Boundary:
         if previous and entry.index > previous + 1:
             possible = entry.index - 1
         previous = entry.index
-        if entry.kind is COMMAND:
+        # Members log a tenure when they stop or start, and it leaves the application's state as it is.
+        if entry.kind is COMMAND and not entry.data.startswith(BEGIN_TENURE_PREFIX, TAG_BYTES):
             date = past.dates.bounds(entry)
             if date.earliest > time:
                 return Boundary(certain, possible, is_at_end=False)
