@@ -197,8 +197,11 @@ def _syntax_error(error: json.JSONDecodeError) -> RpcError:
     rest = error.doc[error.pos :].lstrip()
     if not rest or error.msg.startswith("Unterminated"):
         return _refused("unexpected EOF")
+    if error.msg.startswith("Illegal trailing comma"):
+        rest = rest[1:].lstrip()  # Go blames the character after the comma.
     where = {
         "Expecting property name enclosed in double quotes": "looking for beginning of object key string",
+        "Illegal trailing comma before end of object": "looking for beginning of object key string",
         "Expecting ':' delimiter": "after object key",
         "Expecting ',' delimiter": "after object key:value pair",
     }.get(error.msg, "looking for beginning of value")
