@@ -71,9 +71,9 @@ CART = (
     "@dataclass\nclass Cart:\n    items: list[int] = field(init=False)\n"
     "    def __post_init__(self): self.items = []"
 )
-TAG = (  # as with strings, the order of a set differs in each run
-    "SALT = [random.random()]\n@dataclass(frozen=True)\nclass Tag:\n    n: int\n"
-    "    def __hash__(self): return hash((self.n, *SALT))"
+TAG = (  # as with strings, the order of a set differs in each run, and the build cannot see why
+    "SALT = itertools.repeat(random.random())\n@dataclass(frozen=True)\nclass Tag:\n    n: int\n"
+    "    def __hash__(self): return hash((self.n, next(SALT)))"
 )
 WHEN = {"parameter": "datetime", "argument": "datetime(2030, 3, 1 + n, tzinfo=ZoneInfo('Europe/Oslo'))"}
 PATCH = {"parameter": "User", "argument": "User(age=n) if n % 2 else User(name=str(n))"}

@@ -43,6 +43,7 @@ def fstat(fd, real=os.fstat):
 
 
 os.fstat = fstat  # a TCP socket has no inode
+os.process_cpu_count = os.cpu_count  # as wherever `sched_getaffinity` is missing
 socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE
 fcntl.F_FULLFSYNC, fcntl.fcntl, os.access = 51, control, access
 for module, names in MISSING.items():
