@@ -19,7 +19,6 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import Context
 from functools import partial
-from types import MethodType
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from oarlock.errors import OarlockError, RequestTimeout, UsageError
@@ -49,7 +48,8 @@ class _Exit:
     def __get__(self, held: Block | None, owner: type | None = None) -> Any:
         if held is None:
             return self._function
-        method = MethodType(self._function, held)
+        # Python takes a real bound method apart to call it, so that one would be gone while it still runs.
+        method = partial(self._function, held)
         held._exits[threading.get_ident()] = weakref.ref(method)
         return method
 
@@ -70,11 +70,11 @@ class Block(ABC):
         self._lost: Exception | None = None
         self._raised: BaseException | None = BaseException()
         """The exception that ended the block; a plain `BaseException` if `__exit__` never runs."""
-        self._exits: dict[int, weakref.ref[MethodType]] = {}
+        self._exits: dict[int, weakref.ref[partial[None]]] = {}
         """For each thread that is entering a `with` block, a weak reference to the bound `__exit__`."""
 
     @abstractmethod
-    def _enter(self, method: weakref.ref[MethodType] | None) -> None:
+    def _enter(self, method: weakref.ref[partial[None]] | None) -> None:
         """Acquire the resource. It has to be released once `method`, the bound `__exit__`, is gone."""
 
     @abstractmethod
@@ -160,7 +160,7 @@ class Held(Block):
     def _is_released(self) -> bool:
         return self._task.done()
 
-    def _enter(self, method: weakref.ref[MethodType] | None) -> None:
+    def _enter(self, method: weakref.ref[partial[None]] | None) -> None:
         self._left = asyncio.Event()
         try:
             wait(partial(self._begin, method), self._async_advice, self._timeout)
@@ -171,7 +171,7 @@ class Held(Block):
     def _leave(self) -> None:
         wait(self._end, self._async_advice)
 
-    async def _begin(self, method: weakref.ref[MethodType] | None) -> None:
+    async def _begin(self, method: weakref.ref[partial[None]] | None) -> None:
         self._entered, self._released = asyncio.Event(), asyncio.Event()
         self._task = hold(self._hold(method))
         try:
@@ -191,7 +191,7 @@ class Held(Block):
         self._left.set()
         await self._released.wait()  # waiting for the task would take another iteration of the loop
 
-    async def _hold(self, method: weakref.ref[MethodType] | None) -> None:
+    async def _hold(self, method: weakref.ref[partial[None]] | None) -> None:
         """Hold the resource in a separate task, which is cancelled when the resource is lost."""
         try:
             if method is not None:
@@ -214,7 +214,7 @@ class Held(Block):
     async def _after_loss(self) -> None:
         """Do what remains once the resource is lost, while the block may still be running."""
 
-    def _poll_exit(self, method: weakref.ref[MethodType]) -> None:
+    def _poll_exit(self, method: weakref.ref[partial[None]]) -> None:
         if method() is None:
             self._left.set()
         else:

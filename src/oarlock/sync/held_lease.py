@@ -13,7 +13,6 @@ import os
 import weakref
 from collections.abc import Coroutine
 from functools import partial
-from types import MethodType
 from typing import Any
 
 from oarlock.errors import LockLost, OarlockError
@@ -43,7 +42,7 @@ class HeldLease[L: Lease](Block):
         lease._shield = lambda release: release  # The keeper repeats a release that is interrupted.
         self._check_failed = False
         self._phase = _Phase.ACQUIRING
-        self._method: weakref.ref[MethodType] | None = None
+        self._method: weakref.ref[partial[None]] | None = None
         self._renewing: asyncio.Task[None] | None = None
 
     @property
@@ -73,7 +72,7 @@ class HeldLease[L: Lease](Block):
 
     # ---- In the holder's thread
 
-    def _enter(self, method: weakref.ref[MethodType] | None) -> None:
+    def _enter(self, method: weakref.ref[partial[None]] | None) -> None:
         lease, self._method, self._keeper = self._lease, method, _keeper()
         try:
             self._keeper.add(self)

@@ -16,7 +16,7 @@ import time
 import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from types import MethodType
+from functools import partial
 from typing import Any
 
 from oarlock.errors import LeadershipLost
@@ -77,7 +77,7 @@ class ReplicaLeadership(Held):
         super().check()
         wait(self._leading._confirm, self._async_advice, self._replica._timeout)
 
-    def _enter(self, method: weakref.ref[MethodType] | None) -> None:
+    def _enter(self, method: weakref.ref[partial[None]] | None) -> None:
         super()._enter(method)
         enter_job(self._leading._job)
         is_blocking.set(True)
