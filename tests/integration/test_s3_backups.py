@@ -26,6 +26,7 @@ def test_a_cluster_comes_back_from_s3_after_kills_an_outage_and_the_loss_of_all_
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(shutil.which("rclone") is None, reason="rclone is not in the PATH: CI installs it")
 @pytest.mark.parametrize("kind", ["s3", "sftp", "directory"])
+@pytest.mark.lengthy
 def test_hosts_lose_all_disks_and_come_back_although_connections_stall(tmp_path, kind):
     program = [sys.executable, "-m", "tests.integration.lost_disks", tmp_path, kind]
     done = subprocess.run([*NAMESPACE, *program], cwd=ROOT, capture_output=True, text=True, timeout=550)

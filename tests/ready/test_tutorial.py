@@ -39,6 +39,7 @@ def install_wheel(directory: Path) -> Path:
 @pytest.mark.peers
 @pytest.mark.processes
 @pytest.mark.timeout(900)
+@pytest.mark.lengthy
 def test_the_tutorial_loses_nothing_on_separate_hosts(tmp_path: Path) -> None:
     bridge = (*NAMESPACES, "--mount", "ip", "link", "add", "lan", "type", "bridge")
     if not shutil.which("unshare") or subprocess.run(bridge, capture_output=True).returncode:
