@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import logging
 import queue
 import random
@@ -317,3 +318,13 @@ def test_a_function_gets_time_to_clean_up_and_another_exception_if_it_drops_one(
 
     interrupt_until_it_ends(drop_one_and_clean_up, has_begun.is_set)
     assert steps == ["cleaned up"]
+
+
+def test_an_exception_that_arrives_at_the_end_of_a_with_block_releases_its_lock() -> None:
+    condition = threading.Condition(lock := threading.Lock())
+    thread, kind = ctypes.c_ulong(threading.get_ident()), ctypes.py_object(Interrupted)
+    sending = map(ctypes.pythonapi.PyThreadState_SetAsyncExc, [thread], [kind])
+    with pytest.raises(Interrupted) as caught, condition:
+        [_] = sending  # Unlike after a call, Python does not look for the exception after this.
+    assert caught.traceback[-1].name == "__exit__"
+    assert not lock.locked()

@@ -48,7 +48,9 @@ class Interrupted(BaseException):
 
     def __init__(self, *args: object) -> None:
         super().__init__(*args)
-        _trace_loops(sys._getframe())  # CPython creates the instance in the interrupted thread.
+        # CPython creates the instance in the interrupted thread.
+        _complete_exit(sys._getframe(1))
+        _trace_loops(sys._getframe())
 
 
 class Interrupter:
@@ -121,6 +123,16 @@ class Interrupter:
                 return
             del frame  # Otherwise, this thread would finalize its variables.
             self._sleep(_ATTEMPT_SECONDS)
+
+
+def _complete_exit(frame: FrameType) -> None:
+    """Release a lock if the exception has arrived at the start of its `__exit__`, such as a `Condition`'s.
+
+    A thread that gets the GIL back runs on to its next call or loop before it looks for an exception. So an
+    exception that was aimed at the body of a `with` block can arrive at its end.
+    """
+    if frame.f_code.co_name == "__exit__" and frame.f_lasti == 0 and _may_leak_lock(frame):
+        frame.f_locals["self"].__exit__(None, None, None)
 
 
 def _trace_loops(innermost: FrameType) -> None:

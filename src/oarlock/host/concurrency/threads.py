@@ -87,7 +87,8 @@ def application_stack_of(ident: int) -> str:
 def raise_in_thread(ident: int, kind: type[BaseException], frame: FrameType) -> bool:
     """Raise an exception in a native thread, if `frame` is still its innermost one. Return whether it is.
 
-    The exception arrives as soon as that thread runs Python code. Some builds cannot raise it.
+    The exception arrives at the latest when that thread next calls a function, or repeats a loop.
+    Some builds cannot raise it.
     """
     with suppress(ImportError, AttributeError):
         import ctypes
