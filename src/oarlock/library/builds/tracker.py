@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import repeat
+from operator import attrgetter
 
 import msgspec
 
@@ -331,4 +333,5 @@ def _version_in(tenure: Tenure, entry: Entry) -> int:
 
 
 def _may_begin_tenure(entries: Sequence[Entry]) -> bool:
-    return BEGIN_TENURE_PREFIX in b"".join([entry.data for entry in entries])
+    data = map(attrgetter("data"), entries)
+    return any(map(bytes.startswith, data, repeat(BEGIN_TENURE_PREFIX), repeat(TAG_BYTES)))
