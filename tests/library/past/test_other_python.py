@@ -13,6 +13,7 @@ from tests.older_release import PEER_RELEASES, environment_of
 from tests.polling import PATIENCE
 
 SHOP = """
+import sys
 import oarlock
 
 class Shop(oarlock.StateMachine):
@@ -20,7 +21,7 @@ class Shop(oarlock.StateMachine):
 
     @oarlock.command
     def pay(self, cents: int) -> None:
-        self.cents += cents
+        self.cents += cents * len(getattr(sys, "factor", "x"))  # This stands for what Python computes.
 """
 WRITE = """
 import platform
@@ -30,11 +31,14 @@ from oarlock.sync import Replica
 from shop import Shop
 
 platform.python_version_tuple = lambda: ("3", "11", "0")
-ChecksumFiles.add_state = lambda *_: None  # With a checksum of the state, the code would not matter.
+add_state = ChecksumFiles.add_state
+ChecksumFiles.add_state = lambda *_: None  # With a checksum of the wanted state, the code would not matter.
 with Replica(Shop(), name="a", data_dir="data", initial_cluster={"a": sys.argv[1]}) as replica:
     replica.submit(Shop.pay, 5)
     print(replica.status().applied_index)
     replica.submit(Shop.pay, 7)
+    ChecksumFiles.add_state = add_state
+    replica.submit(Shop.pay, 9)
 """
 READ = """
 import sys
@@ -62,6 +66,9 @@ def test_only_an_unedited_class_gives_the_past_from_before_the_upgrade(
     with closing(PortReservation()) as ports:
         index = run(WRITE, f"http://{HOST}:{ports.take()}", **environment_of(release, tmp_path_factory))
     assert run(READ, index) == "5\n"
+    assert "with the Python and the Oarlock of that time" in run(
+        f"import sys; sys.factor = 'xx'{READ}", index
+    )
 
     (tmp_path / "shop.py").write_text(SHOP.replace("+= cents", "+= cents - 1"))
     refusal = run(READ, index)

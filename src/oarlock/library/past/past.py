@@ -158,9 +158,26 @@ class Past:
         try:
             rerun.run(index)
             rerun.confirm()
+            if rerun.other_python:
+                self._reach_next_checksum(adapter, rerun)
+                adapter.reset()
+                (rerun := self.rerun(adapter, index, index)).run(index)
         except IncompatibleCode as error:
             raise IncompatibleCode(f"{error}. To get the state of that time, use {rerun.remedy()}") from None
         return rerun
+
+    def _reach_next_checksum(self, adapter: MachineAdapter, rerun: Rerun) -> None:
+        """Go on to the next checksum of the state. The same source can behave otherwise on this Python."""
+        index = rerun.position.index
+        if later := min((each for each in self.recorded.states if each > index), default=0):
+            checked = CheckedMachine(adapter, None)
+            Rerun(self, checked, rerun.position, self.recorded.between(index, later)).run(later)
+            if checked.replay.equal_at == later:
+                return
+        raise IncompatibleCode(
+            f"the entries up to index {index} ran on {rerun.other_python}, and no checksum shows that they "
+            "have the same effect on this Python"
+        )
 
     def rerun(self, adapter: MachineAdapter, start: int, until: int) -> Rerun:
         """Load the last snapshot up to `start` into a new state machine, to apply entries up to `until`."""
@@ -189,6 +206,7 @@ class Rerun:
         snapshots: Captures that state.
         commands: How many commands were applied.
         compared: How many of them had a recorded result.
+        other_python: The Python that has run the entries that `confirm` could not verify, if it is another.
         repeat: Gets each command that only the leader has run, just before its statements are applied.
             It returns whether it has compared the result.
     """
@@ -207,6 +225,7 @@ class Rerun:
         self._ranges = recorded.ranges()
         self.position = base
         self.commands = self.compared = 0
+        self.other_python = ""
         self.repeat: Callable[[Command], bool] | None = None
         checked.expect(ReplayCheck(checked.adapter, recorded, code))
 
@@ -333,6 +352,8 @@ class Rerun:
                 )
             if self._has_other_settings(earlier):
                 raise IncompatibleCode(f"the member ran with other settings, and {unproven}")
+            if earlier.python != self._checked.code.python:
+                self.other_python = earlier.python
         with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
             for each in randomness_warnings(self._checked.adapter):
                 _log.warning(
