@@ -19,6 +19,7 @@ READERS_OF_TEXTS = {
     "machine/encoding/reader.py": ["msgspec's"],
     "monitoring/sqlite_findings.py": ["a warning in a status, by the constant from which it was made"],
     "node/suspect_data.py": ["our own, as 0.1 has stored them"],
+    "server/api/gateway/json_messages.py": ["that of `json`, which etcd words differently"],
     "sqlite/capture.py": ["SQLite's"],
     "sqlite/writer.py": ["those of `sqlite3` for a callback that had no stack left, which have no code"],
     "tls/error_messages.py": ["OpenSSL's"],
