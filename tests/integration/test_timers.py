@@ -112,7 +112,8 @@ async def expire_through_faults(
             delays: dict[int, float] = await retried(lambda: client.query(kind.expired))
         await members.stop("abc")
     assert delays.keys() == set(range(added))
-    assert min(delays.values()) > 0
+    # The cluster clock counts whole milliseconds, so a command may run at the very time of a deadline.
+    assert min(delays.values()) >= 0
     assert "Traceback" not in "".join(each.read_text() for each in members.outputs)
     return delays
 
