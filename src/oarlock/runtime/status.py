@@ -279,7 +279,7 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     quarantined: tuple[str, ...] = ()
     """Backups of this member's earlier states that diverged from the majority."""
     warnings: tuple[str, ...] = ()
-    """How the replicated object may differ from a plain one, such as an attribute that snapshots omit."""
+    """Problems of the class, such as an attribute that snapshots omit, or a timer that keeps failing."""
     level: int = 0
     """The cluster's feature level, as of this member's applied index; 0 from a member before Oarlock 0.4."""
     build: BuildStatus | None = None

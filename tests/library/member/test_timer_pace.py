@@ -12,6 +12,7 @@ import pytest
 
 import oarlock
 from oarlock.errors import IncompatibleCode
+from oarlock.monitoring.doctor import diagnose
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation
@@ -86,6 +87,11 @@ class KitchenScene(Scene):
     async def boil(self, seconds: list[float], mode: str = "") -> list[float]:
         await self.submit(Kitchen.boil, seconds, mode)
         return [*self.kitchen.eggs]
+
+    def warnings(self, name: str) -> tuple[str, ...]:
+        machine = self.runtime(name).status().machine
+        assert machine is not None
+        return machine.warnings
 
     def pauses(self) -> list[float]:
         return [later[1] - earlier[1] for earlier, later in itertools.pairwise(self.kitchen.calls)]
@@ -179,6 +185,50 @@ def test_a_failing_query_is_reported_and_recovers_with_the_next_change(play: Any
     assert "its query next_egg has failed with KeyError: 'egg'" in failure
     assert 'raise KeyError("egg")' in caplog.text
     assert "will not fire for decades" in warning
+
+
+@pytest.mark.parametrize(
+    ("seconds", "mode", "text"),
+    [
+        (0.0, "raises", r"its command has failed with CommandFailed: ValueError: too\nhot"),
+        (0.0, "bad query", "its query next_egg has failed with KeyError: 'egg'"),
+        (0.0, "stuck", "the same deadline is still due"),
+        (NOON, "", "will not fire for decades"),
+    ],
+)
+def test_the_status_has_a_timers_problem_while_it_lasts(
+    play: Any, seconds: float, mode: str, text: str
+) -> None:
+    async def script(scene: KitchenScene) -> None:
+        leader = scene.leader
+        for cure in ([], [0.0]):  # The second time, the log is quiet.
+            await scene.boil([seconds], mode)
+            await until(lambda: bool(scene.warnings(leader)), 5.0)
+            [warning] = scene.warnings(leader)
+            assert warning.startswith("the timer ring ")
+            assert text in warning
+            assert any(warning in each.text for each in diagnose({leader: scene.runtime(leader).status()}))
+            await scene.boil(cure)
+            await until(lambda: not scene.warnings(leader), 2.0)
+
+    play(script)
+
+
+def test_a_timers_problem_leaves_the_status_of_a_member_that_is_no_longer_in_charge(play: Any) -> None:
+    async def script(scene: KitchenScene) -> None:
+        leader, world = scene.leader, scene.cluster.world
+        await scene.boil([0.0], "raises")
+        await until(lambda: bool(scene.warnings(leader)), 5.0)
+        others = [each for each in scene.cluster.members.values() if each.name != leader]
+        for each in others:
+            world.soon(each.kill)
+        await until(lambda: not scene.warnings(leader), 5.0)
+        for each in others:
+            world.soon(each.start)
+        await asyncio.sleep(5.0)
+        await scene.boil([])
+
+    play(script)
 
 
 def test_a_time_of_day_follows_the_jumps_of_the_wall_clock(play: Any) -> None:

@@ -88,6 +88,7 @@ class Components:
         self.service: RemoteService | None = None
         self.wall_clock: Callable[[], float] = time.time
         self.wrap_timer_host: Callable[[TimerHost], TimerHost] = lambda host: host
+        self._timers: list[TimerTask] = []
 
     def _is_suspect(self) -> bool:
         return self._runtime is not None and self._runtime.raft.unverified
@@ -167,16 +168,19 @@ class Components:
         tasks.spawn(frontend.waits.run)
         tasks.spawn(frontend.disk_limit.run)
         timer_host = self.wrap_timer_host(MemberTimers(frontend, builds.servers, self.wall_clock))
-        for timer in frontend.machine.commands.timers:
-            tasks.spawn(TimerTask(timer, timer_host).run)
+        self._timers = [TimerTask(timer, timer_host) for timer in frontend.machine.commands.timers]
+        for timer in self._timers:
+            tasks.spawn(timer.run)
         if self._serving is not None:
             self.service = RemoteService(frontend, self._serving, admin, self._data_dir)
             tasks.spawn(self.service.run)
 
     def _status(self, runtime: Runtime) -> MachineStatus:
         name, seconds = ("", 0.0) if runtime.sequencer is None else runtime.sequencer.long_command()
+        status = self.safeguards.status()
         return replace(
-            self.safeguards.status(),
+            status,
+            warnings=(*status.warnings, *(text for timer in self._timers for text in timer.findings())),
             build=self.builds.status(),
             backups=self.backup_status(),
             long_command=name,

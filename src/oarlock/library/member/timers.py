@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Protocol
+from typing import Literal, Protocol
 
 from oarlock.errors import CommandFailed, RequestError, Stopped, WrongVersion
 from oarlock.host.escaping import one_line
@@ -42,6 +42,8 @@ _STALL_SECONDS = 0.001
 """By how much the pause grows while a deadline stays due. It does not double, because a command that handles
 a limited number of items may be working through many that have the same deadline."""
 _STALLS_TOLERATED = 50
+_FAILURES_TOLERATED = 2
+"""So many failures in a row may be a passing matter, such as a failover."""
 _LOOK_SECONDS = 0.25
 """How soon a jump of the wall clock is noticed."""
 _OUTLIER_SECONDS, _DURATIONS_KEPT = 0.01, 8
@@ -95,6 +97,12 @@ class TimerTask:
         """When the command may be submitted again."""
         self._command_failures = self._query_failures = self._stalls = 0
         self._quiet_until: dict[str, float] = {}
+        self._problems: dict[str, str] = {}
+        """What is wrong at present, by subject."""
+
+    def findings(self) -> tuple[str, ...]:
+        """Return what keeps the timer from working, if this member is in charge of it."""
+        return tuple(self._problems.values()) if self._problems and self._is_active() else ()
 
     async def run(self) -> None:
         """Fire the timer whenever this member is in charge. Runs until it is cancelled or stops."""
@@ -114,6 +122,7 @@ class TimerTask:
         return version >= timer.command.since[1] and not declared.is_retired(timer.name, version)
 
     async def _take_turn(self) -> None:
+        self._problems.clear()
         await self._host.barrier()
         self._read_at = self._fired = None
         self._durations.clear()  # The last one may have included the outage that ended the previous turn.
@@ -142,10 +151,11 @@ class TimerTask:
             except (Exception, SystemExit) as error:
                 self._read_at = None
                 self._query_failures += 1
-                pause = self._report(f"its query {self._timer.query.__name__}", error, self._query_failures)
+                pause = self._report("query", error, self._query_failures)
                 await self._wait_for_change(changed_at, pause)
             else:
                 self._query_failures = 0
+                self._forget("query", "clock")
                 self._judge(self._deadline, before)
         return self._deadline is not None
 
@@ -178,14 +188,16 @@ class TimerTask:
             self._note_stall()
         else:
             is_backlog, self._stalls = deadline.seconds < fired[1], 0
+            self._forget("stall")
             self._not_before = self._clock() + (0.0 if is_backlog else _BATCH_SECONDS)
 
     def _check_clock(self, deadline: Deadline) -> None:
-        if _UNIX_TIMES[0] < deadline.seconds - self._machine.time < _UNIX_TIMES[1] and self._may_log("clock"):
-            _log.warning(
-                "the timer %s will not fire for decades, because %s has returned %.0f, and a number is a "
-                "time on the clock of oarlock.now(). For a time of day, return a datetime with a time zone",
-                *(self._timer.name, self._timer.query.__name__, deadline.seconds),
+        if _UNIX_TIMES[0] < deadline.seconds - self._machine.time < _UNIX_TIMES[1]:
+            self._warn(
+                "clock",
+                f"the timer {self._timer.name} will not fire for decades, because "
+                f"{self._timer.query.__name__} has returned {deadline.seconds:.0f}, and a number is a time "
+                "on the clock of oarlock.now(). For a time of day, return a datetime with a time zone",
             )
 
     # ---- Waiting
@@ -222,9 +234,10 @@ class TimerTask:
                     self._timer.encode(datetime.fromtimestamp(now, UTC) if deadline.is_time_of_day else now)
                 )
                 self._fired, self._read_at, self._command_failures = due, None, 0
+                self._forget("command")
         except Exception as error:  # A validator of the argument can raise anything.
             self._command_failures += 1
-            self._not_before = self._clock() + self._report("its command", error, self._command_failures)
+            self._not_before = self._clock() + self._report("command", error, self._command_failures)
 
     async def _confirm(self) -> tuple[Deadline, float] | None:
         """Return the deadline and the present time, if the deadline has certainly passed."""
@@ -247,30 +260,44 @@ class TimerTask:
 
     def _reset_pause(self) -> None:
         self._command_failures, self._stalls, self._not_before = 0, 0, -math.inf
+        self._forget("command", "stall")
 
     def _note_stall(self) -> None:
         self._stalls += 1
         self._not_before = self._clock() + min(self._stalls * _STALL_SECONDS, PAUSE_SECONDS_MAX)
-        if self._stalls >= _STALLS_TOLERATED and self._may_log("stall"):
-            _log.warning(
-                "the timer %s has run %d times, and the same deadline is still due, so it is repeated ever "
-                "more slowly. Its command has to remove or move the deadline that %s returns",
-                *(self._timer.name, self._stalls, self._timer.query.__name__),
+        if self._stalls >= _STALLS_TOLERATED:
+            self._warn(
+                "stall",
+                f"the timer {self._timer.name} has run {self._stalls} times, and the same deadline is still "
+                "due, so it is repeated ever more slowly. Its command has to remove or move the deadline "
+                f"that {self._timer.query.__name__} returns",
             )
 
-    def _report(self, what: str, error: BaseException, failures: int) -> float:
-        """Log the latest of a number of consecutive failures, and return the pause that has to follow."""
+    def _warn(self, subject: str, problem: str) -> None:
+        self._problems[subject] = problem
+        if self._may_log(subject):
+            _log.warning("%s", problem)
+
+    def _forget(self, *subjects: str) -> None:
+        for subject in subjects:
+            self._problems.pop(subject, None)
+
+    def _report(self, subject: Literal["query", "command"], error: BaseException, failures: int) -> float:
+        """Report the latest of a number of consecutive failures, and return the pause that has to follow."""
         is_outage = isinstance(error, RequestError) and not isinstance(error, CommandFailed | WrongVersion)
-        is_passing = is_outage and (failures < 3 or not self._is_active())  # as in any failover
-        if not is_passing and self._may_log(what):
-            text = one_line(f"{type(error).__name__}: {error}"[:_TEXT_MAX])
+        is_passing = is_outage and (failures <= _FAILURES_TOLERATED or not self._is_active())
+        what = f"query {self._timer.query.__name__}" if subject == "query" else subject
+        text = one_line(f"{type(error).__name__}: {error}"[:_TEXT_MAX])
+        problem = (
+            f"the timer {self._timer.name} is delayed, and is tried again ever more slowly, because its "
+            f"{what} has failed with {text}"
+        )
+        if not is_outage and failures > _FAILURES_TOLERATED:  # An outage is no fault of the class.
+            self._problems[subject] = problem
+        if not is_passing and self._may_log(subject):
             # A handler would print the original message with its line breaks.
             shown = CommandFailed(text).with_traceback(error.__traceback__)
-            _log.error(
-                "the timer %s is delayed, and is tried again ever more slowly, because %s has failed with %s",
-                *(self._timer.name, what, text),
-                exc_info=None if isinstance(error, RequestError) else shown,
-            )
+            _log.error("%s", problem, exc_info=None if isinstance(error, RequestError) else shown)
         longest = _OUTAGE_SECONDS_MAX if is_outage else PAUSE_SECONDS_MAX
         return min(_FAILURE_SECONDS * 2.0 ** min(failures - 1, 20), longest)
 
