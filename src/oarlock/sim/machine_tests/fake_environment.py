@@ -17,12 +17,16 @@ name the likely cause. Threads other than the simulation's thread see the real e
 The nondeterministic functions are patched in the standard library, and in the user's own modules that import
 them by name (``from time import time``). Any other module that has imported a patched function by name keeps
 the real function.
+
+`date` and `datetime` are patched in place, for all modules. A fake subclass would not do: user code also
+names these types in annotations and type arguments, as in ``Queue[date]()``, where their identity matters.
 """
 
 from __future__ import annotations
 
 import builtins
 import datetime
+import gc
 import os
 import random
 import socket
@@ -72,12 +76,14 @@ class FakeEnvironment:
         self._thread = threading.get_ident()
         for namespace, name, inside, _ in self._changes:
             namespace[name] = inside
+        _forget_date_methods()
         try:
             with self.own_random_numbers():
                 yield
         finally:
             for namespace, name, _, before in self._changes:
                 namespace[name] = before
+            _forget_date_methods()
             self._thread = 0
 
     @contextmanager
@@ -100,10 +106,10 @@ class FakeEnvironment:
         """Return the namespace, name, replacement and original of each patch."""
         replaced: dict[int, Any] = {}
         changes: list[tuple[dict[str, Any], str, Any, Any]] = []
-        for module, name, value in self._replacements():
-            real = vars(module)[name]
+        for owner, name, value in self._replacements():
+            real = vars(owner)[name]
             replaced[id(real)] = value
-            changes.append((vars(module), name, value, real))
+            changes.append((_writable_namespace(owner), name, value, real))
         for user in modules:
             namespace = vars(sys.modules[user]) if user in sys.modules else {}
             for name, real in list(namespace.items()):
@@ -111,7 +117,7 @@ class FakeEnvironment:
                     changes.append((namespace, name, replaced[id(real)], real))
         return changes
 
-    def _replacements(self) -> Iterator[tuple[ModuleType, str, Any]]:
+    def _replacements(self) -> Iterator[tuple[ModuleType | type, str, Any]]:
         number = self._number
         wall = self._recording("the clock", time.time, lambda: _EPOCH + self._clock() + 1.1 * _DAY * number)
         running = self._recording(
@@ -124,16 +130,13 @@ class FakeEnvironment:
             yield time, name + "_ns", lambda: int(running() * 1e9)
         for name in ("localtime", "gmtime"):
             yield time, name, self._broken_down(getattr(time, name), wall)
-        today = datetime.date.fromtimestamp
-        yield datetime, "date", _like(datetime.date, today=lambda: today(wall()))
-        now = datetime.datetime.fromtimestamp
-        fake = _like(
+        yield datetime.date, "today", classmethod(lambda cls: cls.fromtimestamp(wall()))  # also `datetime`'s
+        yield datetime.datetime, "now", classmethod(lambda cls, tz=None: cls.fromtimestamp(wall(), tz))
+        yield (
             datetime.datetime,
-            now=lambda tz=None: now(wall(), tz),
-            utcnow=lambda: now(wall(), datetime.UTC).replace(tzinfo=None),
-            today=lambda: now(wall()),
+            "utcnow",
+            classmethod(lambda cls: cls.fromtimestamp(wall(), datetime.UTC).replace(tzinfo=None)),
         )
-        yield datetime, "datetime", fake
         yield os, "getpid", self._recording("os.getpid()", os.getpid, lambda: 4000 + number)
         host = self._recording("socket.gethostname()", socket.gethostname, lambda: f"machine-{number}")
         yield socket, "gethostname", host
@@ -161,13 +164,14 @@ class FakeEnvironment:
         return lambda seconds=None: real(wall() if seconds is None else seconds)
 
 
-def _like(real: type, **methods: Callable[..., Any]) -> type:
-    """Return a subclass of `real` that overrides class methods, but creates instances of `real`."""
+def _writable_namespace(owner: ModuleType | type) -> dict[str, Any]:
+    """Return the dictionary of a module or a type. Built-in types refuse `setattr`, and show only a proxy."""
+    namespace: dict[str, Any] = gc.get_referents(vars(owner))[0] if isinstance(owner, type) else vars(owner)
+    return namespace
 
-    class FakeType(type):
-        def __instancecheck__(cls, instance: object) -> bool:
-            return isinstance(instance, real)
 
-    names: dict[str, Any] = {name: staticmethod(method) for name, method in methods.items()}
-    names["__new__"] = lambda cls, *arguments, **options: real(*arguments, **options)
-    return FakeType(real.__name__, (real,), names)
+def _forget_date_methods() -> None:
+    """Make Python drop its cached lookups on `date` and all subclasses, after their dictionaries changed."""
+    import ctypes  # Late, since the rest of the simulator does not need it.
+
+    ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyType_Modified", ctypes.pythonapi))(datetime.date)
