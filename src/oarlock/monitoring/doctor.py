@@ -338,9 +338,8 @@ def _machines(view: ClusterView) -> Iterator[Finding]:
         if machine is None:
             continue
         if machine.halted:
-            yield critical(
-                f"{name} applies nothing: {machine.halted}", "use the other members meanwhile", status.id
-            )
+            advice = "fix the cause on each halted member. Meanwhile, use a healthy one, if there is one"
+            yield critical(f"{name} applies nothing: {machine.halted}", advice, status.id)
         if machine.long_command:
             yield critical(
                 f"on {name}, {long_command_problem(machine)}",

@@ -247,7 +247,7 @@ class ReplayCheck:
             # A command that runs such a validator itself now fails, which would undo what was acknowledged.
             text += ", probably because it runs a validator that now rejects a stored value"
             advice = "Let that validator accept the value, for example by checking dates only in the caller"
-            raise ReplayDiffers(text, f"{advice}. To accept the new outcome, remove {self._directory}", index)
+            raise ReplayDiffers(text, f"{advice}. To accept the new outcome, {self._how_to_accept()}", index)
         if self.is_unchanged:
             self._report(f"{text}, although the code is unchanged: it is not deterministic")
         elif self._corrects_lost_anchors():
@@ -282,7 +282,7 @@ class ReplayCheck:
             return (
                 "SQLite has changed. To keep what was acknowledged, start the members with the previous "
                 "SQLite, wait until they are healthy, and stop them cleanly. To accept the new outcome "
-                f"instead, remove {self._directory}"
+                f"instead, {self._how_to_accept()}"
             )
         if not self._adapter.can_snapshot:
             first = "annotate the attributes in the body of the previous class, run it, and stop it cleanly"
@@ -298,8 +298,14 @@ class ReplayCheck:
             )
         return (
             f"{cause}. To keep what was acknowledged, {first}, and then deploy again; or let old entries "
-            "run as they did, with oarlock.machine_version(). To accept the new outcome instead, remove "
-            f"{self._directory}"
+            "run as they did, with oarlock.machine_version(). To accept the new outcome instead, "
+            f"{self._how_to_accept()}"
+        )
+
+    def _how_to_accept(self) -> str:
+        return (
+            f"stop this member, remove {self._directory} and start it again. Do the same on every other "
+            "member that says so"
         )
 
 

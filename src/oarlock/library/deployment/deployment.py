@@ -368,6 +368,8 @@ class Deployment:
 
     def _accepting_tenure(self) -> Tenure:
         runtime, reports = self._runtime, self._roster.reports
+        if runtime.is_faulty:
+            raise UsageError(f"this member has halted, so it cannot accept a build: {runtime.halted}")
         for member in runtime.others if runtime.stands_by else ():
             if member not in reports and runtime.is_connected(member):
                 name = member_name(runtime.raft, member)
@@ -381,7 +383,8 @@ class Deployment:
         ) is None:
             raise UsageError(
                 self._readiness.refusal()
-                or "a majority of the voters has to run the build that is to be accepted"
+                or "a majority of the voters has to run the build that is to be accepted. A member that "
+                "has halted does not count: first follow the advice in its health"
             )
         return tenure
 
