@@ -25,6 +25,18 @@ class Bank(oarlock.SqliteMachine):
     def deposit(self, uses_orm: bool) -> None:
         self.db.execute("update account set balance = ?", (self._load_in_thread(uses_orm) + 1,))
 
+    def _set(self, uses_orm: bool) -> None:
+        if not uses_orm:
+            self.db.execute("update account set balance = 5")
+        with engine(self).begin() as connection:
+            connection.exec_driver_sql("update account set balance = 5")
+
+    @oarlock.command
+    def open_and_ignore(self, writes: bool, uses_orm: bool) -> None:
+        self.db.execute("update account set balance = balance + 1")
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(self._set if writes else self.balance, uses_orm)
+
     @oarlock.query
     def report(self, uses_orm: bool) -> int:
         return self._load_in_thread(uses_orm)
@@ -48,6 +60,20 @@ async def test_a_helper_thread_cannot_read_on_a_member(cluster: Cluster) -> None
         with pytest.raises(oarlock.UsageError, match=r"`query` or `peek`"):
             replica.machine.balance(uses_orm)
         assert await replica.query(Bank.balance, uses_orm) == replica.peek(Bank.balance, uses_orm) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("uses_orm", [False, True])
+async def test_a_refused_write_fails_the_command_even_if_a_future_swallows_the_error(
+    cluster: Cluster, uses_orm: bool
+) -> None:
+    replica = await cluster.start(Bank)
+    with pytest.raises(oarlock.CommandFailed, match="another thread has tried to write"):
+        await replica.submit(Bank.open_and_ignore, True, uses_orm)
+    with pytest.raises(oarlock.UsageError, match=REFUSAL):
+        replica.machine._set(uses_orm)
+    await replica.submit(Bank.open_and_ignore, False, uses_orm)  # Neither a read nor an earlier write counts.
+    assert await replica.query(Bank.balance) == 1
 
 
 def test_any_thread_can_read_in_a_unit_test() -> None:

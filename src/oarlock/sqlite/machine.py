@@ -74,11 +74,11 @@ class Database:
             UsageError: The statement would end the transaction, or could differ between members. On a member,
                 it is also raised in a thread that runs no command, query or upgrade.
         """
-        return self._store.for_this_thread().execute(sql, parameters)
+        return self._store.for_this_thread(sql).execute(sql, parameters)
 
     def executemany(self, sql: str, rows: Iterable[Parameters], /) -> Cursor:
         """Run an INSERT, UPDATE or DELETE once for each set of parameters."""
-        return self._store.for_this_thread().executemany(sql, rows)
+        return self._store.for_this_thread(sql).executemany(sql, rows)
 
     if not TYPE_CHECKING:
 

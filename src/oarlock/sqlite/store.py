@@ -19,6 +19,7 @@ from oarlock.host.files import discard_tree, kept_renamable, open_binary, read_b
 from oarlock.sqlite.connection import Connection, disk_failure
 from oarlock.sqlite.rebuild import rebuild
 from oarlock.sqlite.schema import check_unedited, has_transaction, statements_in
+from oarlock.sqlite.statements import examine
 from oarlock.sqlite.working_copy import PREFIX, WorkingCopy
 
 DIRECTORY, _SCHEMA = "sqlite", "schema.sql"
@@ -67,12 +68,14 @@ class Store:
         """Return the connection of the slow query that the calling thread runs, if it runs one."""
         return self.pinned.get(threading.get_ident()) if self.pinned else None
 
-    def for_this_thread(self) -> Connection | WorkingCopy:
-        """Return where the application's statements run. Raises `UsageError` outside a member's methods."""
+    def for_this_thread(self, sql: str) -> Connection | WorkingCopy:
+        """Return where a statement runs. Raises `UsageError` outside a member's methods."""
         if (pinned := self.pinned_here()) is not None:
             return pinned
         copy = self.copy
         if self.is_on_member and not (copy.is_writing or copy.is_reading or copy.runs_command_of_0_7):
+            if examine(sql).may_write:
+                copy.has_refused_write = True
             raise UsageError(
                 f"this thread runs no command, query or upgrade of {self.label}, so it cannot use the "
                 "database, where it would miss the changes of other calls. Let the method itself read the "

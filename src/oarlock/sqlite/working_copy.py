@@ -48,6 +48,10 @@ _CHECKPOINT_PAGES = 8000
 """A checkpoint copies each changed page only once, so rare checkpoints do less work."""
 _QUERY_STEPS = 2000
 """After how many of SQLite's instructions a query on the event loop looks at the clock: about 30 µs."""
+_WRITE_IN_THREAD = (
+    "another thread has tried to write to the database while this command ran, and was refused: let the "
+    "command itself run its statements"
+)
 
 
 class WorkingCopy:
@@ -84,6 +88,8 @@ class WorkingCopy:
         self._has_checkpoints: bool | None = None
         self.writing, self._reading = threading.Lock(), threading.RLock()
         self._writing_thread: int | None = None
+        self.has_refused_write = False
+        """Whether a thread outside the methods has tried to write since the latest command began."""
         self._reading_thread: int | None = None
         self._is_batch = self._may_share = self._is_reset = self._is_abandoned = False
         self._epilogues = Epilogues([])
@@ -379,7 +385,7 @@ class WorkingCopy:
         if not self._is_reset:
             writer.run(RESET)
         writer.written.reset()
-        self._is_reset = False
+        self._is_reset = self.has_refused_write = False
         watch_frameworks()
         command, outer = RunningCommand(writer), this_thread.command
         try:
@@ -388,6 +394,9 @@ class WorkingCopy:
             result = writer.call(method, arguments)
             for check in command.last_checks:
                 check()
+            # A thread pool swallows the error, and the command would be acknowledged without those rows.
+            if self.has_refused_write and this_thread.command is command:
+                command.fail(_WRITE_IN_THREAD)
         finally:
             self._writing_thread, this_thread.command = None, outer
             writer.close_cursors()
