@@ -225,6 +225,8 @@ class Replica[M: StateMachine | Machine = StateMachine](ClusterHandle[M]):
             raise UsageError(f"request_timeout must be a positive number of seconds, not {request_timeout}")
         if tie_breaker and priority:
             raise UsageError("a tie-breaker cannot have a priority, because it does not keep the leadership")
+        if str in map(type, (unsafe_skip_peer_authentication, unsafe_skip_bootstrap_check)):
+            raise UsageError('an unsafe_ argument must be True or False: a text such as "0" would be true')
         self._is_tie_breaker = tie_breaker
         self._heals = bootstrap_expect is not None
         self._adapter = _adapter_for(NoState() if machine is None else machine, shared)

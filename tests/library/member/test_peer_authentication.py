@@ -60,6 +60,12 @@ def test_an_open_peer_port_is_refused(tmp_path: Path, kind: Any, options: dict[s
     assert not any(tmp_path.iterdir())
 
 
+@pytest.mark.parametrize("name", ["unsafe_skip_peer_authentication", "unsafe_skip_bootstrap_check"])
+def test_the_text_of_an_environment_variable_turns_no_check_off(name: str) -> None:
+    with pytest.raises(oarlock.UsageError, match="must be True or False"):
+        oarlock.Replica(Counter(), name="a", data_dir=None, initial_cluster=REMOTE, **{name: "false"})
+
+
 @pytest.mark.parametrize(
     "options",
     [
