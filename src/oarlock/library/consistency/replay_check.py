@@ -75,7 +75,12 @@ class ReplayCheck:
         self._code, self._earlier = code, recorded.code
         self.is_unchanged = bool(code and recorded.code and code.whole == recorded.code.whole)
         self.is_changed = recorded.code is not None and not self.is_unchanged
-        self._is_edited = bool(code and recorded.code and code.sources != recorded.code.sources)
+        self._is_edited = bool(
+            code
+            and recorded.code
+            and code.sources != recorded.code.sources
+            and not had_same_files(recorded.code, adapter)
+        )
         indexes = sorted(index for index in recorded.states if index > adapter.applied_index)
         self._states = {
             index: recorded.states[index] for index in indexes[:: -(len(indexes) // _STATES_MAX + 1)]
@@ -195,7 +200,7 @@ class ReplayCheck:
         code, earlier = self._code, self._earlier
         if code is None or earlier is None or code.python == earlier.python:
             return
-        if self._is_edited and (names := self.ran()) and not had_same_files(earlier, self._adapter):
+        if self._is_edited and (names := self.ran()):
             _log.warning(
                 "the source files may have changed, and bytecode of %s cannot be compared with that of %s: "
                 "the entries from index %d to %d have the same results, but an edit of %s would go "
