@@ -9,6 +9,7 @@ import re
 import time
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
+from functools import partial
 from importlib.util import module_from_spec, spec_from_file_location
 from random import choice
 from uuid import UUID, uuid4
@@ -21,6 +22,8 @@ from oarlock.batteries import Dict, Parts
 from oarlock.library.consistency.randomness_in_commands import randomness_warnings, refuse_randomness
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation
+
+utc_now = partial(datetime.now, UTC)
 
 
 def new_id() -> str:
@@ -119,6 +122,14 @@ class Careless(oarlock.StateMachine):
         return at or time.time()
 
     @oarlock.command
+    def by_partial(self) -> datetime:
+        return utc_now()
+
+    @oarlock.command
+    def by_system(self) -> float:
+        return random.SystemRandom().random()
+
+    @oarlock.command
     def by_pop(self) -> str:
         return self.spare.pop()
 
@@ -199,6 +210,23 @@ class Doubtful(oarlock.StateMachine):
         return time.time() - self.seen[name]
 
 
+class Indirect(oarlock.StateMachine):
+    def __init__(self) -> None:
+        self.clock = time.time
+
+    @oarlock.command
+    def by_attribute(self) -> float:
+        return self.clock()
+
+    @oarlock.command
+    def by_unpacking(self, form: dict[str, str]) -> Ticket:
+        return Ticket(**form)
+
+    @oarlock.command
+    def by_validation(self, form: dict[str, str]) -> Receipt:
+        return Receipt.model_validate(form)
+
+
 class Shop(Parts):
     def __init__(self) -> None:
         self.orders = Dict[str, int]()
@@ -245,6 +273,8 @@ def test_each_certain_way_to_a_source_is_refused() -> None:
         "by_property": "time.time_ns()",
         "by_command": "uuid.uuid4()",
         "by_fallback": "time.time()",
+        "by_partial": "datetime.datetime.now()",
+        "by_system": "random.SystemRandom()",
         "by_pop": "the order of the set spare",
         "by_first": "the order of the set free",
     }
@@ -308,6 +338,14 @@ async def test_a_doubt_is_only_a_warning(caplog) -> None:
         ("given", "uuid.uuid4()"),
         ("given", "datetime.date.today()"),
         ("named", "time.time_ns()"),
+    }
+
+
+async def test_a_source_that_the_state_or_the_arguments_may_replace_is_only_a_warning(caplog) -> None:
+    assert await warnings_at_the_start(Indirect(), caplog) == {
+        ("by_attribute", "time.time()"),
+        ("by_unpacking", "uuid.uuid4()"),
+        ("by_validation", "datetime.datetime.now()"),
     }
 
 

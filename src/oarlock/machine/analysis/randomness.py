@@ -31,7 +31,8 @@ def is_source_name(path: str) -> bool:
     """Whether a full name, such as `uuid.uuid4`, surely belongs to a source of randomness or of the time."""
     owner, _, name = path.rpartition(".")
     if owner in _MODULES:
-        return name.islower() and name not in _STEADY  # `random.Random(seed)` is deterministic.
+        # `random.Random(seed)` is deterministic.
+        return name == "SystemRandom" or (name.islower() and name not in _STEADY)
     return name in _FUNCTIONS and name != "generate"  # Many libraries mean something else by that word.
 
 

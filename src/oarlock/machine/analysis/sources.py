@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import Iterator, Sequence
+from functools import partial
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
@@ -50,6 +51,18 @@ class _Callee(NamedTuple):
     function: Any
     is_method: bool = False
     """Whether its first parameter is the state machine."""
+    is_certain: bool = True
+    """False behind a default factory whose field the caller may have given."""
+
+
+class Default(NamedTuple):
+    """A default factory that may run when a function builds a record."""
+
+    record: type
+    field: str
+    factory: Any
+    line: int | None
+    is_certain: bool
 
 
 def sources_from(function: Any, program: Program, machine: Any = None) -> list[Source]:
@@ -64,6 +77,7 @@ def sources_from(function: Any, program: Program, machine: Any = None) -> list[S
         # A helper may only use a source for callers that give no value. A command's caller can be anybody.
         optional = set() if callee is callees[0] else fallback_lines(callee.function)
         for found in _findings_in(callee, program, machine, optional):
+            found = found if callee.is_certain else found._replace(is_certain=False)
             if isinstance(found, Source):
                 sources.append(found)
             elif found not in callees:
@@ -94,14 +108,24 @@ def _findings_in(
             yield Source(f"the order of the set {name}", place, is_certain=True)
         elif _is_source(path, program):
             yield Source(f"{path}()", place, reference.is_called and _is_harmful(path))
+        elif reference.is_called and _is_source(held := _held_in(path, machine), program):
+            yield Source(f"{held}()", place, is_certain=False)  # The attribute may get another value.
         elif reference.is_called or type(_value_at(path, values)) is property:
             is_own = path.rpartition(".")[0] == _SELF
             yield from _callees_behind(_value_at(path, values), program, is_method=is_own)
-    for factory, line in _factories_called_by(function):
-        if _is_source(path := _path_of(factory), program):
-            yield Source(f"{path}()", f"{code.co_filename}:{line}", _is_harmful(path))
+    for default in _defaults_in(function):
+        if _is_source(path := _path_of(default.factory), program):
+            place = f"{code.co_filename}:{default.line}"
+            yield Source(f"{path}()", place, default.is_certain and _is_harmful(path))
         else:
-            yield from _callees_behind(factory, program, is_method=False)
+            for each in _callees_behind(default.factory, program, is_method=False):
+                yield each._replace(is_certain=default.is_certain)
+
+
+def _held_in(path: str, machine: Any) -> str:
+    """Return the full name of the function in an attribute, as after `self.clock = time.time`, or ""."""
+    root, _, name = path.partition(".")
+    return _path_of(vars(machine).get(name)) if root == _SELF else ""
 
 
 def _is_source(path: str, program: Program) -> bool:
@@ -130,6 +154,8 @@ def _callees_behind(value: Any, program: Program, *, is_method: bool) -> Iterato
 def _path_of(value: Any) -> str:
     """Return the full name of a module, a class or a function. Any other object may be a lazy proxy."""
     cls = type(value)
+    if cls is partial:
+        return _path_of(value.func)
     if issubclass(cls, ModuleType):
         return str(globals_of(value).get("__name__", ""))
     if cls is not type and cls not in (FunctionType, BuiltinFunctionType, MethodType):
@@ -176,16 +202,47 @@ def _names_strings(hint: Any) -> bool:
 # ---- Defaults
 
 
-def _factories_called_by(function: FunctionType) -> Iterator[tuple[Any, int | None]]:
-    """Yield the default factories that surely run when a function builds a record, each with its line."""
+def random_defaults(function: FunctionType, program: Program) -> Iterator[Default]:
+    """Yield the defaults that a function may leave to a record, and for whose use it would be refused."""
+    for default in _defaults_in(function):
+        if _is_source(path := _path_of(default.factory), program):
+            if _is_harmful(path):
+                yield default
+        elif any(each.is_certain for each in sources_from(default.factory, program)):
+            yield default
+
+
+def _defaults_in(function: FunctionType) -> Iterator[Default]:
+    """Yield the default factories that may run when a function builds a record."""
+    plain = []
     for code in codes_in(function.__code__):
         for cls, positional, keywords, line in classes_called_in(code, function.__globals__):
-            for factory in _factories_used(cls, positional, keywords):
-                yield factory, line
+            plain.append((cls, line))
+            for field, factory in _factories_used(cls, positional, keywords):
+                yield Default(cls, field, factory, line, is_certain=True)
+    for cls, line in _classes_built_in(function):
+        if (cls, line) not in plain:  # `Order(**form)` may leave out any field.
+            for field, factory in default_factories(cls):
+                yield Default(cls, field, factory, line, is_certain=False)
 
 
-def _factories_used(cls: Any, positional: int, keywords: Sequence[str]) -> list[Any]:
-    """Return the default factories of the fields that a call leaves out."""
+def _classes_built_in(function: FunctionType) -> Iterator[tuple[type, int | None]]:
+    """Yield the global classes that a function calls in any way, or whose `model_validate` it calls."""
+    names = {name for code in codes_in(function.__code__) for name in code.co_names}
+    scope = function.__globals__
+    classes = {f"<{name}>": scope[name] for name in sorted(names) if issubclass(type(scope.get(name)), type)}
+
+    def path_of(value: Any) -> str:
+        return next((path for path, cls in classes.items() if cls is value), "")
+
+    for reference in references_in(function, path_of, {}):
+        cls = classes.get(reference.path.removesuffix(".model_validate"))
+        if reference.is_called and cls is not None:
+            yield cls, reference.line
+
+
+def _factories_used(cls: Any, positional: int, keywords: Sequence[str]) -> list[tuple[str, Any]]:
+    """Return the fields that a call leaves out, with their default factories."""
     factories = dict(default_factories(cls))
     if not factories or (style := style_of(cls)) is None:
         return []
@@ -196,4 +253,4 @@ def _factories_used(cls: Any, positional: int, keywords: Sequence[str]) -> list[
         return []
     if not fields.issuperset(given):  # An alias may stand for any field.
         return []
-    return [factory for name, factory in factories.items() if name not in given]
+    return [(name, factory) for name, factory in factories.items() if name not in given]
