@@ -4,21 +4,26 @@ No search of the code finds every command that is not deterministic. Once the st
 majority, nobody can be repaired, and each further call may give an answer that a lost disk takes back.
 
 All members can refuse a command at once, so in doubt, none is blamed. Results alone prove nothing: a command
-that returns a set as a list has different results, and does no harm.
+that returns a set as a list has different results, and does no harm. Nor do states alone: a command may store
+that list, or how long it took. So a command is blamed if both differ, or if the field that differs has a
+random default, which only this command can have used.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
 
 from oarlock.library.consistency.checksum_messages import ResultChecksums
 from oarlock.library.consistency.randomness_in_commands import HOW_TO_EXEMPT
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import Program, is_known_library
 from oarlock.machine.analysis.reach import Reach
-from oarlock.machine.analysis.uses import Uses
-from oarlock.machine.declare import options_of
+from oarlock.machine.analysis.sources import Default, random_defaults
+from oarlock.machine.analysis.uses import CONSTRUCTORS, Uses
+from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.fingerprints import conflicts
 from oarlock.machine.snapshots.state_sums import SumKey
 from oarlock.raft import NodeId
@@ -26,8 +31,22 @@ from oarlock.raft import NodeId
 _log = logging.getLogger("oarlock.library")
 
 
+_NO_COMMAND = ""
+"""Stands for the other code that can reach the state: constructors, `restore`, upgrades and queries."""
+
+
+class _Code(NamedTuple):
+    """What a command, and all that it may call, visibly does."""
+
+    uses: Uses
+    reached: list[Any]
+    """See `Reach.code`."""
+    defaults: list[Default]
+    """See `random_defaults`."""
+
+
 class Blame:
-    """Of the commands that use an attribute that differs, blames the first whose results differed."""
+    """Blames the command whose results differed first, or else the one whose random default differs."""
 
     def __init__(self, adapter: MachineAdapter) -> None:
         self._adapter = adapter
@@ -40,7 +59,7 @@ class Blame:
         self._equal_at = 0
         self._differing_at = 0
         """The first index after `_equal_at` at which the states differed, or 0."""
-        self._uses: dict[str, Uses] = {}
+        self._codes: dict[str, _Code] = {}
 
     def note_results(self, received: Mapping[NodeId, Collection[ResultChecksums]]) -> None:
         """Compare the results that have arrived, as far as this member has applied the log."""
@@ -74,20 +93,21 @@ class Blame:
     def refuse_cause(self, differing: Sequence[SumKey]) -> None:
         """Refuse new calls of the command that has left the states without a majority, if that is known."""
         commands = self._adapter.commands
-        if (name := self._cause(differing)) is None or name in commands.refused:
+        if (cause := self._cause(differing)) is None or cause[0] in commands.refused:
             return
+        name, evidence = cause
         refusal = (
-            f"the command {name} is refused, because it had different results at index "
-            f"{self._suspects[name]}, and no majority of the members has the same state. This command is not "
-            "deterministic, or reads what such a command has stored. Correct that, and restart the members. "
-            f"To allow the command, declare it with {HOW_TO_EXEMPT}"
+            f"the command {name} is refused, because {evidence}, and no majority of the members has the same "
+            "state. This command is not deterministic, or reads what such a command has stored. Correct "
+            f"that, and restart the members. To allow the command, declare it with {HOW_TO_EXEMPT}"
         )
         _log.error("%s", refusal)
         commands.refused |= {
             each: refusal for each, command in commands.by_name.items() if command.name == name
         }
 
-    def _cause(self, differing: Sequence[SumKey]) -> str | None:
+    def _cause(self, differing: Sequence[SumKey]) -> tuple[str, str] | None:
+        """Return the command to blame, and the evidence."""
         adapter, commands = self._adapter, self._adapter.commands.by_name
         if not adapter.execution.replay_runs_code or adapter.replaced_at > self._equal_at:
             return None  # The states may have differed in the snapshot that this member has loaded.
@@ -102,10 +122,27 @@ class Blame:
             if first <= self._differing_at and name not in self._harmless and self._touches(name, differing)
         ]
         if not suspects:
-            return None
-        name = min(suspects)[1]
+            return self._user_of_random_default(ran, differing)
+        first, name = min(suspects)
         # A battery's command only shows what another command has done.
-        return None if is_known_library(commands[name].method.__module__) else name
+        if is_known_library(commands[name].method.__module__):
+            return None
+        return name, f"it had different results at index {first}"
+
+    def _user_of_random_default(self, ran: list[str], differing: Sequence[SumKey]) -> tuple[str, str] | None:
+        """Return the command that alone can have filled a differing field, and with a random default."""
+        in_time = self._adapter.fingerprints.names(self._equal_at + 1, self._differing_at)
+        for name in (each for each in ran if each in in_time):
+            code = self._code_of(name)
+            for record, field, *_ in code.defaults:
+                keys = [key for key in differing if field in key.path.split(".")[1:]]
+                if record not in code.reached or not self._touches(name, keys):
+                    continue
+                others = [self._code_of(each) for each in (*ran, _NO_COMMAND) if each != name]
+                is_assigned = any(field in each.uses.assigned for each in (code, *others))
+                if not is_assigned and not any(record in each.reached for each in others):
+                    return name, f"the default of {record.__name__}.{field} has another value on each member"
+        return None
 
     def _touches(self, name: str, differing: Sequence[SumKey]) -> bool:
         """Whether a command may use an attribute that differs. A checksum of a whole part may hide any."""
@@ -113,9 +150,24 @@ class Blame:
             return False
         if is_known_library(command.method.__module__):  # `Reach` only reads the application's code.
             return True
-        if name not in self._uses:
-            classes = [type(each) for each in (self._adapter.backend.machine, *self._adapter.parts)]
-            self._uses[name] = Reach(Program(classes), [command.method, *classes]).uses()
-        uses, names = self._uses[name], {each for key in differing for each in key.path.split(".")}
+        uses, names = self._code_of(name).uses, {each for key in differing for each in key.path.split(".")}
         is_named = uses.mentions(names) or not uses.assigned.isdisjoint(names)
         return is_named or any(key.column is None for key in differing)
+
+    def _code_of(self, name: str) -> _Code:
+        if name not in self._codes:
+            adapter = self._adapter
+            classes = [type(each) for each in (adapter.backend.machine, *adapter.parts)]
+            roots = [adapter.commands.by_name[name].method] if name else _other_methods(classes)
+            program, defaults = Program(classes), []
+            reach = Reach(program, [*roots, *classes])
+            with suppress(Exception):  # Looking at a program can run any of its code, and only proof counts.
+                defaults = [each for found in reach.functions for each in random_defaults(found, program)]
+            self._codes[name] = _Code(reach.uses(), reach.code(), defaults)
+        return self._codes[name]
+
+
+def _other_methods(classes: Sequence[type]) -> list[Any]:
+    members = (item for cls in classes for base in cls.__mro__ for item in vars(base).items())
+    names = (*CONSTRUCTORS, "restore")
+    return [each for name, each in members if name in names or kind_of(each) not in (None, "command")]
