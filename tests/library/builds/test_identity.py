@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable
+from contextvars import Context
 from importlib import import_module
 
 import pytest
@@ -20,6 +21,7 @@ from oarlock.library.no_state import NoState
 from oarlock.library.versions.code_identity import survey_code
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.tenure import AUTOMATIC
+from oarlock.machine.snapshots.settings import checksum_of
 from tests.library.fleet import Counter
 
 SHOP = """
@@ -147,7 +149,7 @@ def identity(tmp_path, monkeypatch) -> Callable[[str], BuildIdentity]:
         ("] - FEE", "] + FEE", "the command pay"),
         ('"cash"', '"card"', "the default of a field"),
         ("return 40", "return 65", "a function that commands call indirectly"),
-        ("// 1", "// 2", "a function that commands call indirectly"),
+        ("// 1", "// 2", "a table, an enum or a global setting, a function that commands call indirectly"),
         ("(10, 20)", "(10, 30)", "a table, an enum or a global setting"),
         ("tax=3", "tax=4", "a table, an enum or a global setting"),
         ('"0.5"', '"0.6"', "a table, an enum or a global setting"),
@@ -167,7 +169,7 @@ def test_what_makes_another_automatic_build(identity, old, new, difference) -> N
 
 
 SMALL_BANK = """
-import collections, enum, oarlock, pydantic, re, types
+import collections, dataclasses, datetime, decimal, enum, oarlock, operator, pydantic, re, string, types
 from typing import Annotated
 {outside}
 
@@ -210,8 +212,79 @@ ORDER = "class Order(pydantic.BaseModel):\n  item: "
 def test_the_automatic_build_sees_an_edit(identity, outside, inside) -> None:
     """`<old|new>` marks the edit."""
     source = SMALL_BANK.format(outside=outside, inside=inside.replace("\n", "\n" + 8 * " "))
-    before, after = (re.sub(r"<([^<>|]*)\|([^<>]*)>", side, source) for side in (r"\1", r"\2"))
+    before, after = sides_of(source)
     assert identity(before).build == identity(before).build != identity(after).build
+
+
+TIERS = "[<(1, 'silver'), (2, 'gold')|(2, 'gold'), (1, 'silver')>]"
+PAIR = "def a(): return 1\ndef b(): return 2\n"
+DATA_EDITS = [
+    f"rule = {TIERS}",
+    f"RULE = rule = {{'a': {TIERS}}}",
+    f"rule = 0\n{ORDER}list[tuple[int, str]] = {TIERS}",
+    PAIR + "rule = [<a, b|b, a>]",
+    "class A: pass\nclass B: pass\nrule = [<A, B|B, A>]",
+    "Zone = enum.StrEnum('Zone', 'A B')\nrule = [<Zone.A, Zone.B|Zone.B, Zone.A>]",
+    "rule = [datetime.time(each) for each in (<8, 9|9, 8>)]",
+    "rule = [re.compile(each) for each in '<ab|ba>']",
+    "rule = {'a': lambda: <1|2>, 'b': lambda: <2|1>}",
+    "def flat(fee): return lambda: fee\nrule = {'a': flat(<1|2>), 'b': flat(<2|1>)}",
+    "rule = operator.attrgetter('<real|imag>')",
+    "rule = {'a': operator.itemgetter(<0|1>)}",
+    "rule = operator.methodcaller('<lower|upper>')",
+    "rule = string.Template('<a|b> $who')",
+    "rule = '<a|b> {}'.format",
+    "class rule(<ValueError|KeyError>): pass",
+    "@dataclasses.dataclass\nclass rule:\n  a: int = dataclasses.field(compare=<True|False>)",
+    "rule = 0\ndecimal.getcontext().rounding = decimal.ROUND_<UP|DOWN>",
+    "rule = 0\ndecimal.getcontext().prec = <6|7>",
+]
+FROM_SETS = """
+rule = {
+    "names": list(set("abcdefgh")),
+    "fees": {each: [(1, each), (2, each)] for each in set("abcdefgh")},
+    "pairs": {(each, 1) for each in "abcdefgh"},
+    "checks": {(lambda each: lambda: each)(each) for each in set("abcdefgh")} | {lambda: 1, lambda: 2},
+    "by_check": {(lambda each: lambda: each)(each): 1 for each in set("abcdefgh")},
+    "marked": (lambda mark: lambda: mark)(object()),
+    "keys": {operator.attrgetter(each) for each in "abcdefgh"},
+}
+"""
+
+
+def sides_of(source: str) -> list[str]:
+    return [re.sub(r"<([^<>|]*)\|([^<>]*)>", side, source) for side in (r"\1", r"\2")]
+
+
+@pytest.mark.parametrize("outside", DATA_EDITS)
+def test_the_automatic_build_sees_an_edit_of_data(identity, outside) -> None:
+    before, after = sides_of(SMALL_BANK.format(outside=outside, inside="return rule"))
+    builds = [Context().run(identity, each).build for each in (before, before, after)]
+    assert builds[0] == builds[1] != builds[2]
+
+
+def test_the_order_of_a_setting_only_counts_for_the_build(identity) -> None:
+    before, after = sides_of(BANK.replace('{"oar": 5}', TIERS).replace('["oar"]', "[0][0]"))
+    assert identity(after).difference(identity(before).checksums) == "the setting prices"
+    assert len({checksum_of(eval(each)) for each in sides_of(TIERS)}) == 1, "Oarlock 0.10 has stored it"
+
+
+@pytest.mark.processes
+def test_data_gives_the_same_automatic_build_with_any_hash_seed(tmp_path) -> None:
+    for number, outside in enumerate([*DATA_EDITS, FROM_SETS]):
+        source = SMALL_BANK.format(outside=outside, inside="return rule")
+        (tmp_path / f"bank{number}.py").write_text(sides_of(source)[0])
+    program = (
+        "from oarlock.machine.adapter import MachineAdapter\n"
+        "from oarlock.library.consistency.checked_machine import CheckedMachine\n"
+        f"for number in range({len(DATA_EDITS) + 1}):\n"
+        "  adapter = MachineAdapter(__import__(f'bank{number}').Bank())\n"
+        f"  print(CheckedMachine(adapter, None, build={AUTOMATIC!r}).tracker.own)"
+    )
+    environments = [os.environ | {"PYTHONHASHSEED": seed} for seed in "12"]
+    command = [sys.executable, "-c", program]
+    one, other = (subprocess.check_output(command, cwd=tmp_path, env=each) for each in environments)
+    assert one.splitlines() == other.splitlines()
 
 
 def test_a_constant_that_only_runs_outside_commands_may_differ_between_hosts(identity) -> None:

@@ -10,6 +10,7 @@ import ast
 import sys
 from collections.abc import Collection, Container, Iterator
 from contextlib import suppress
+from decimal import getcontext
 from importlib.machinery import PathFinder
 from importlib.util import resolve_name
 from pathlib import Path
@@ -20,11 +21,12 @@ from msgspec.structs import replace
 
 from oarlock.library.source_code import code_of, is_program, source_modules
 from oarlock.library.versions.code_identity import Survey, settings_of
-from oarlock.library.versions.indirect_code import reached_by_commands
+from oarlock.library.versions.indirect_code import checksum_in_build, reached_by_commands
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.analysis.contents import file_of, globals_of, is_installed, package_of
+from oarlock.machine.analysis.contents import Program, file_of, globals_of, is_installed, package_of
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.tenure import AUTOMATIC, Build, runs_application
+from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.versions import SWITCH
@@ -110,11 +112,17 @@ def _automatic_build(adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     commands[SWITCH] = survey.upgrades
     inputs: dict[str, object] = {_PYTHON: survey.code.python, "a validator": survey.validators}
     inputs["the default of a field"] = survey.defaults
-    inputs |= {f"the setting {name}": each for name, each in settings_of(adapter)}
+    decimal = adapter.context.run(getcontext)
+    inputs["the decimal context"] = decimal.prec, decimal.rounding
+    machine = adapter.backend.machine
+    program = Program(map(type, (machine, *adapter.parts)))
+    for name, _ in settings_of(adapter):
+        inputs[f"the setting {name}"] = checksum_in_build(attributes(machine)[name], program)
     with suppress(Exception):  # Looking at an object can run any code of its class.
-        functions, values = reached_by_commands(adapter, survey.named_functions)
+        functions, values, classes = reached_by_commands(adapter, survey.named_functions)
         inputs["a table, an enum or a global setting"] = values
         inputs[_INDIRECT] = functions
+        inputs["the base of an exception, or the comparison of a dataclass"] = classes
     declarations: dict[str, object] = {
         "the type of the state": {path: _stable(each) for path, each in schema.state.items()},
         "a declaration of the class": (declared.version, schema.retired, sorted(declared.skip)),

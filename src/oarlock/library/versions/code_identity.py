@@ -471,7 +471,7 @@ def _constant_defaults(classes: Iterable[type]) -> Iterator[str]:
     for cls in classes:
         with suppress(Exception):  # See `_logic_scope`.
             for name, default in _field_defaults(cls).items():
-                yield f"{cls.__name__}.{name}={checksum_of(default)}"
+                yield f"{cls.__name__}.{name}={checksum_of(default, is_ordered=True)}"
 
 
 def _is_leaf(value: Any) -> bool:

@@ -11,7 +11,9 @@ from enum import Enum, EnumType
 from fractions import Fraction
 from functools import partial
 from inspect import getattr_static
+from operator import attrgetter, itemgetter, methodcaller
 from re import Pattern
+from string import Template
 from types import BuiltinFunctionType, FunctionType, MappingProxyType, MemberDescriptorType, ModuleType
 from typing import Any, get_args, get_type_hints
 
@@ -24,26 +26,31 @@ from oarlock.machine.analysis.contents import (
     globals_of,
     is_known_library,
     is_machine,
+    owner_of,
     walk,
 )
 from oarlock.machine.analysis.reach import Reach
 from oarlock.machine.analysis.uses import CONSTRUCTORS, codes_in
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.atoms import ATOMS
-from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.graph import attributes, token
 from oarlock.machine.encoding.records import Style, style_of
 from oarlock.machine.snapshots.settings import COMMANDS, checksum_of, methods_of
 
 _MAPS = (dict, FrozenDict, MappingProxyType, defaultdict, OrderedDict, Counter)
 _TABLES = (tuple, frozenset, list, set, deque, *_MAPS)
+_HOLDERS = (*_TABLES, attrgetter, itemgetter, methodcaller, Template)
+"""These do nothing but what their contents say."""
 _SCALARS = (*ATOMS, Decimal, Fraction, Enum, date, time, timedelta, range, Pattern)
 _NAMED = (FunctionType, BuiltinFunctionType, type, Sentinel)
 """In a table, these count by their names."""
 _MISSING = object()
 
 
-def reached_by_commands(adapter: MachineAdapter, named: Container[str]) -> tuple[list[str], list[str]]:
-    """Return sorted texts for the functions that commands may call, and for the plain values that they read.
+def reached_by_commands(
+    adapter: MachineAdapter, named: Container[str]
+) -> tuple[list[str], list[str], list[str]]:
+    """Return sorted texts for the functions that commands may call, their plain values, and their classes.
 
     An object does not count as a whole, because one that holds a program's settings differs between hosts.
 
@@ -51,7 +58,8 @@ def reached_by_commands(adapter: MachineAdapter, named: Container[str]) -> tuple
         named: The `detail_of` the functions that are left out, together with their constants.
     """
     machines = [adapter.backend.machine, *adapter.parts]
-    reach = Reach(Program(map(type, machines)), _roots(adapter, machines))
+    program = Program(map(type, machines))
+    reach = Reach(program, _roots(adapter, machines))
     # `Reach` goes by names, so any call of `super().__init__` leads it to these, which no command runs.
     own = {vars(base).get(name) for each in machines for base in type(each).__mro__ for name in CONSTRUCTORS}
     functions = [each for each in reach.functions if each not in own]
@@ -59,12 +67,35 @@ def reached_by_commands(adapter: MachineAdapter, named: Container[str]) -> tuple
     tables = _named_data(reach)
     if not adapter.backend.is_derived:  # Otherwise, the snapshots know which attributes are settings.
         tables += [each for each in attributes(machines[0]).items() if each[0] in names]
-    values = [each for each in tables if type(each[1]) in _TABLES]
+    values = [each for each in tables if type(each[1]) in _HOLDERS]
     indirect = {each: detail for each in functions if (detail := detail_of(each)) not in named}
     for function in functions:
         with_constants = function in indirect and _is_likely_to_run(function, names)
         values += _values_read_by(function, with_constants=with_constants)
-    return sorted({*indirect.values()}), _texts_of(values)
+    return sorted({*indirect.values()}), _texts_of(values, program), sorted({*_traits_of_classes(reach)})
+
+
+def checksum_in_build(value: Any, program: Program) -> int | None:
+    """Like `checksum_of`, but with the order of most lists, and with what tells lambdas apart."""
+    return checksum_of(value, is_ordered=True, token=partial(_token_of, program))
+
+
+def _token_of(program: Program, leaf: Any) -> Any:
+    is_inner = type(leaf) is FunctionType and "<" in leaf.__code__.co_qualname
+    if not (is_inner and program.has(leaf.__globals__.get("__name__", ""))):
+        return token(leaf)
+    # The functions from one factory have the same name and the same bytecode.
+    constants = [token(each) for _, each in _closure_of(leaf) if issubclass(type(each), _SCALARS)]
+    return ascii((leaf.__name__, detail_of(leaf), constants))
+
+
+def _traits_of_classes(reach: Reach) -> Iterator[str]:
+    """Describe what decides how the instances of classes are caught and compared, although it is no code."""
+    for cls in (each for each in reach.code() if isinstance(each, type)):
+        if issubclass(cls, BaseException):
+            yield f"{cls.__name__}{[each.__name__ for each in cls.__bases__]}"
+        fields = vars(cls).get("__dataclass_fields__", {})
+        yield from (f"{cls.__name__}.{name}" for name, each in fields.items() if not each.compare)
 
 
 def _roots(adapter: MachineAdapter, machines: list[Any]) -> list[Any]:
@@ -82,14 +113,17 @@ def _named_data(reach: Reach) -> list[tuple[str, Any]]:
     enums = [each for each in reach.code() if isinstance(each, EnumType)]
     tables = [*reach.data, *((each.__name__, _values_of(each)) for each in enums)]
     tables += [(name, (each.args, each.keywords)) for name, each in reach.data if type(each) is partial]
+    owners = ((name, owner_of(each)) for name, each in reach.data)  # as in `label = "No. {}".format`
+    tables += [(name, (each,)) for name, each in owners if issubclass(type(each), str | Pattern)]
     return tables
 
 
-def _texts_of(values: list[tuple[str, Any]]) -> list[str]:
+def _texts_of(values: list[tuple[str, Any]], program: Program) -> list[str]:
     """Return the name and the checksum of each plain value, as sorted texts."""
     distinct = {(name, id(value)): value for name, value in values}  # Many functions may name a large table.
     readable = [(name, _without_proxies(value)) for (name, _), value in distinct.items()]
-    return sorted({f"{name}={checksum_of(value)}" for name, value in readable if _is_plain(value)})
+    plain = [(name, value) for name, value in readable if _is_plain(value)]
+    return sorted({f"{name}={checksum_in_build(value, program)}" for name, value in plain})
 
 
 def _is_likely_to_run(function: FunctionType, names: Container[str]) -> bool:
@@ -117,10 +151,14 @@ def _values_read_by(function: FunctionType, *, with_constants: bool) -> Iterator
             value, path, is_field = _attribute_of(value, name), f"{path}.{name}", not is_namespace
         if _is_data(value) and (is_field or (with_constants and not path.endswith("__"))):
             yield path, value
+    if with_constants:
+        yield from ((name, each) for name, each in _closure_of(function) if _is_data(each))
+
+
+def _closure_of(function: FunctionType) -> Iterator[tuple[str, Any]]:
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # It is not assigned yet.
-            if with_constants and _is_data(cell.cell_contents):
-                yield name, cell.cell_contents
+            yield name, cell.cell_contents
 
 
 def _attribute_of(owner: Any, name: str) -> Any:
@@ -131,7 +169,7 @@ def _attribute_of(owner: Any, name: str) -> Any:
 
 
 def _is_data(value: Any) -> bool:
-    return issubclass(type(value), _SCALARS) or type(value) in _TABLES
+    return issubclass(type(value), _SCALARS) or type(value) in _HOLDERS
 
 
 def _without_proxies(value: Any) -> Any:
@@ -165,4 +203,4 @@ def _is_plain(value: Any) -> bool:
     if type(value) in _TABLES and not value:
         return False
     classes = map(type, walk([value]))
-    return all(each in _TABLES or issubclass(each, _SCALARS + _NAMED) or style_of(each) for each in classes)
+    return all(each in _HOLDERS or issubclass(each, _SCALARS + _NAMED) or style_of(each) for each in classes)

@@ -53,6 +53,9 @@ _COLUMNS_MAX = 1000
 _encode = msgspec.msgpack.Encoder().encode
 _extra, _private = operator.attrgetter("__pydantic_extra__"), operator.attrgetter("__pydantic_private__")
 
+type Token = Callable[[Any], Any]
+"""A function like `token`."""
+
 
 class TooLarge(Exception):
     """A state has more values or columns than a walk may visit."""
@@ -478,18 +481,20 @@ def _written(items: defaultdict[Any, Any]) -> dict[Any, Any]:
     return {key: items[key] for key, each in inner if (each != {} if blank is None else each != blank)}
 
 
-def _sorted(items: Any) -> list[Any]:
+def _sorted(items: Any, token: Token = token) -> list[Any]:
     """Return hashable values in an order that is the same in every process."""
-    return sorted(items) if set(map(type, items)) in ({str}, {int}) else sorted(items, key=_sort_key)
+    if set(map(type, items)) in ({str}, {int}):
+        return sorted(items)
+    return sorted(items, key=functools.partial(_sort_key, token=token))
 
 
-def _sort_key(value: Any, depth: int = 4) -> str:
+def _sort_key(value: Any, depth: int = 4, token: Token = token) -> str:
     kind = layout(type(value)).kind
     if kind is LEAF or not depth:
         return repr(token(value)) if kind is LEAF else ""
     fields = by_former_names(type(value), attributes(value)) if kind is OBJECT else {}
     inner = [each for _, each in sorted(fields.items())] if kind is OBJECT else value
-    keys = [_sort_key(each, depth - 1) for each in inner]
+    keys = [_sort_key(each, depth - 1, token) for each in inner]
     return ",".join(sorted(keys) if kind is SET else keys)
 
 
@@ -504,10 +509,13 @@ class Checksums:
 
     Args:
         values_max: The number of values above which a call of `add` raises `TooLarge`.
+        is_ordered: Whether the only lists that may have been built from a set are those of strings.
+        token: Returns what stands for a leaf.
     """
 
-    def __init__(self, values_max: int) -> None:
-        self._values_max = values_max
+    def __init__(self, values_max: int, *, is_ordered: bool = False, token: Token = token) -> None:
+        self._values_max, self._token = values_max, token
+        self._could_be_a_set = _are_distinct_strings if is_ordered else _could_be_a_set
         self._streams: dict[tuple[str, int], int] = {}
         """The running CRC of each column at each position in the graph."""
 
@@ -531,7 +539,7 @@ class Checksums:
                 raise TooLarge
             classes = set(map(type, values))
             if all(layout(each).kind is LEAF for each in classes):
-                self._feed(path, place, values if classes <= _EXACT else list(map(token, values)))
+                self._feed(path, place, values if classes <= _EXACT else list(map(self._token, values)))
                 continue
             entered, inner = self._split(path, place, values, outer)
             outer.update(entered)
@@ -550,7 +558,7 @@ class Checksums:
         for value in values:
             kind = layout(cls := type(value)).kind
             if kind is LEAF or id(value) in outer:
-                marks.append(token(value) if kind is LEAF else ("cycle",))
+                marks.append(self._token(value) if kind is LEAF else ("cycle",))
                 continue
             if cls is not tuple:
                 entered[id(value)] = value
@@ -561,10 +569,10 @@ class Checksums:
             items = _written(value) if cls is defaultdict else value
             marks.append((kind, len(items)))
             if kind is SET or cls is defaultdict:
-                items = _sorted(items)
-            elif (kind is MAP and cls is not OrderedDict) or (cls is list and _could_be_a_set(items)):
+                items = _sorted(items, self._token)
+            elif (kind is MAP and cls is not OrderedDict) or (cls is list and self._could_be_a_set(items)):
                 order += items if _EXACT.issuperset(map(type, items)) else map(_sort_key, items)
-                items = _sorted(items)
+                items = _sorted(items, self._token)
             inner[0] += items
             if kind is MAP:
                 inner[1] += map(value.__getitem__, items)
@@ -600,6 +608,10 @@ def _encode_any(plain: Any) -> bytes:
         return _encode(plain)
     except OverflowError, ValueError:  # a huge integer, or a lone surrogate
         return _encode(hex(plain) if type(plain) is int else ascii(plain))
+
+
+def _are_distinct_strings(items: Any) -> bool:
+    return {*map(type, items)} == {str} and len({*items}) == len(items)
 
 
 def _could_be_a_set(items: Any) -> bool:

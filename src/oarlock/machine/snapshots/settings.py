@@ -21,7 +21,7 @@ from oarlock.machine.analysis.contents import (
 )
 from oarlock.machine.analysis.reach import Reach
 from oarlock.machine.declare import hooks_of, kind_of
-from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
+from oarlock.machine.encoding.graph import OBJECT, Checksums, Token, caches_of, layout, token
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.parts import by_prefix
 from oarlock.machine.snapshots.copies import copy_of
@@ -163,17 +163,18 @@ def analyze_commands(machine: Any, classes: Iterable[type]) -> Changes | None:
         return None
 
 
-def checksum_of(setting: Any) -> int | None:
+def checksum_of(setting: Any, *, is_ordered: bool = False, token: Token = token) -> int | None:
     """Return a checksum that is the same in every process, or None if there is none.
 
-    Without one, nobody could tell that a setting has changed, so it counts as state.
+    Without one, nobody could tell that a setting has changed, so it counts as state. The options are
+    those of `Checksums`. Only the automatic build may use them, because snapshots store the other checksums.
     """
     if is_larger(setting, _VALUES_MAX):
         return None
     try:
         if machines := [*filter(is_machine, walk([setting], outside_machines))]:
             setting = copy_of(setting, [(each, object()) for each in machines])
-        (sums := Checksums(2 * _VALUES_MAX)).add([setting])
+        (sums := Checksums(2 * _VALUES_MAX, is_ordered=is_ordered, token=token)).add([setting])
         return checksum(sorted(each for each in sums.by_column().items() if "#" not in each[0]))
     except Exception:
         return None
