@@ -31,6 +31,11 @@ _ACCEPT = (
     "If that is impossible, `oarlock replica accept-build DATA_DIR` executes the latest commands again "
     "with the new build, which may change their effects"
 )
+_SAME_FILES = (
+    "The source files of the class are the same. Unless a deployment is under way, give all hosts the same "
+    "value, sort what comes from a set, keep a value that commands do not depend on out of them, or pass "
+    "`build=False`"
+)
 _BEFORE_UPGRADE = ". They would run before its upgrades, so accept only a build that suits the earlier state"
 
 
@@ -74,9 +79,14 @@ class Readiness:
     def _describe_difference(self) -> str:
         own, tracker = self._roster.own, self._roster.tracker
         if difference := tracker.difference(tracker.latest):
+            in_force = (
+                each for each in self._roster.reports.values() if tracker.latest.allows(each.identity)
+            )
+            has_same_files = any(each.files == own.files for each in in_force)
+            advice = _SAME_FILES if has_same_files else "Complete the deployment, or roll it back"
             return (
                 f"this member forwards its calls, because its code differs from the build in force in "
-                f"{difference}. Complete the deployment, or roll it back"
+                f"{difference}. {advice}"
             )
         if not own.identity.is_automatic or tracker.latest.build:
             return ""
