@@ -55,6 +55,23 @@ class Calls:
         return lambda *args, **kwargs: run(method, *args, **kwargs)
 
 
+class Unwatched:
+    """Enters a block by hand, so that the background thread does not watch for its end.
+
+    Up to 0.10, that thread releases a block a second time if it looks while a `with` statement ends. A job
+    that is done then raises `LockLost`.
+    """
+
+    def __init__(self, block) -> None:
+        self._block = block
+
+    def __enter__(self):
+        return self._block.__enter__()
+
+    def __exit__(self, *exception):
+        return self._block.__exit__(*exception)
+
+
 def answer() -> None:
     for _ in sys.stdin:
         print(progress.count, flush=True)
@@ -110,13 +127,14 @@ def ready_client(name: str, config: str) -> None:
 def work(name: str, client, orders, hits, jobs) -> None:
     """Change what the other client has written, and check every result."""
     (reader := threading.Thread(target=answer, daemon=True)).start()
+    holding = Unwatched if name == "old client" else lambda block: block
     token = 0
     while reader.is_alive():
         count = progress.count + 1
         assert hits.add(name, ttl=3600) == count
         orders.set(f"{name} {count}", Order(count), ttl=0.2)
         orders.set(f"{name} kept {count % 50}", Order(count), ttl=3600)
-        with client.lock("door", ttl=600) as held:
+        with holding(client.lock("door", ttl=600)) as held:
             assert token < held.token
             token, latest = held.token, orders.setdefault("latest", Order(0))
             assert latest.number < token
@@ -124,7 +142,7 @@ def work(name: str, client, orders, hits, jobs) -> None:
             assert orders.replace("latest", latest, order)
             assert not orders.replace("latest", latest, order)
             jobs.put(order)
-            with jobs.take(ttl=600) as job:
+            with holding(jobs.take(ttl=600)) as job:
                 assert job.item == order
             assert repr(orders.get("latest")) == repr(order)
         progress.count = count
@@ -142,7 +160,7 @@ def backlog(name: str, client, orders, hits, jobs) -> None:
     queue = client.queue("backlog", str)
     for item, attempts in (("dead", 1), ("retried", 5)):
         queue.put(item)
-        with suppress(KeyError), queue.take(attempts=attempts, retry_delay=7200):
+        with suppress(KeyError), Unwatched(queue.take(attempts=attempts, retry_delay=7200)):
             raise KeyError(item)
     queue.put("delayed", delay=3600)
     queue.put("waiting")
