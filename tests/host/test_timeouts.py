@@ -23,9 +23,11 @@ async def test_a_cancellation_that_arrives_with_the_condition_is_not_lost():
 async def test_a_result_that_arrives_with_the_timeout_is_returned():
     loop = asyncio.get_running_loop()
     future = loop.create_future()
-    loop.call_soon(time.sleep, 0.02)  # The loop stalls until both timers are due.
-    loop.call_soon(loop.call_at, 0, future.set_result, 7)
-    assert await wait_for(future, 0.001) == 7
+    # The next iteration does all three, so the one after it has the result and then the timeout.
+    loop.call_soon(loop.call_soon, future.set_result, 7)
+    waiting = loop.create_task(wait_for(future, 0.001))
+    loop.call_soon(time.sleep, 0.02)
+    assert await waiting == 7
 
 
 async def test_a_coroutine_that_need_not_wait_returns_even_if_no_time_is_left():
