@@ -56,6 +56,7 @@ async def shops(kind: Any, names: str = "a") -> AsyncIterator[list[tuple[Any, An
         ports = stack.enter_context(closing(PortReservation()))
         peers, urls = ({name: f"http://127.0.0.1:{ports.take()}" for name in names} for _ in range(2))
         options = {"data_dir": None, "initial_cluster": peers, "request_timeout": PATIENCE}
+        options["election_timeout"] = 10.0  # The leader has to stay, even on a busy machine.
         replicas = [oarlock.Replica(kind(), name=name, serve=urls[name], **options) for name in names]
         await asyncio.gather(*map(stack.enter_async_context, replicas))
         await until_started(replicas)

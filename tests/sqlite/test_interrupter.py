@@ -14,6 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -301,8 +302,12 @@ def test_a_loop_ends_although_it_is_only_ever_seen_in_finalizers(
 
 
 @pytest.mark.slow
-def test_a_function_gets_time_to_clean_up_and_another_exception_if_it_drops_one() -> None:
+def test_a_function_gets_time_to_clean_up_and_another_exception_if_it_drops_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     steps, has_begun = [], threading.Event()
+    # On a real clock, a pause of the process would use up the time for the cleanup.
+    monkeypatch.setattr("oarlock.sqlite.interrupter.time", clock := SimpleNamespace(monotonic=lambda: 0.0))
 
     def drop_one_and_clean_up() -> None:
         try:
@@ -313,6 +318,7 @@ def test_a_function_gets_time_to_clean_up_and_another_exception_if_it_drops_one(
             while True:
                 time.sleep(0.001)
         finally:
+            clock.monotonic = lambda: 0.02
             time.sleep(0.02)
             steps.append("cleaned up")
 

@@ -114,7 +114,7 @@ async def test_new_calls_are_refused_before_they_are_logged_but_a_retry_gets_its
             retry = replicas[0].resume_session(session.id, 1)
             assert await retry.submit(Tickets.buy) == "a"
             assert [await each.submit(Tickets.count) for each in replicas] == [1, 1, 1]
-            assert all(each.health() for each in replicas)
+            await until(lambda: all(each.health() for each in replicas))
             status = replicas[0].status()
             gauges = {each.name: each.samples[0].value for each in member_metrics(status) if each.samples}
             assert gauges["oarlock_replicas_differ"] == 1

@@ -6,6 +6,7 @@ from contextlib import closing
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 import oarlock
 from oarlock.batteries import Dict, Parts
@@ -255,10 +256,13 @@ async def test_every_kind_of_backup_is_still_written_with_a_warning(fleet, tmp_p
 @pytest.mark.slow
 async def test_a_member_without_a_leader_still_gives_a_backup(fleet, tmp_path, capsys):
     fleet.initial = "ab"
-    await fleet.start("ab", request_timeout=3)
+    await fleet.start("ab")
     await sell_after_failed_snapshot(fleet["a"])
     await fleet.stop("b")
     await until(lambda: not fleet["a"].status().leader)
+    # Only the wait for a leader is short, because it has to expire. The calls above must not.
+    assembly = (access := fleet["a"]._access)._assembly
+    access._assembly = replace(assembly, limits=replace(assembly.limits, request_timeout=0.2))
     write = partial(write_backup, tmp_path / "copied")
     await asyncio.to_thread(_copy_backup, tmp_path / "disks/a", write, PATIENCE)
     assert "this member has no leader" in capsys.readouterr().err

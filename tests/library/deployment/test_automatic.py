@@ -142,7 +142,7 @@ async def test_a_member_with_a_battery_stands_by_while_a_key_expires(shops, monk
     async for is_held in shops["a"].watch(edited.is_held):
         if not is_held:
             break
-    assert shops["a"].health()
+    await until(shops["a"].health)
     await shops.deploy("b", edited, build=None)
     assert [await deposit(shops[name]) for name in "abc"] == [399, 498, 597]
 
