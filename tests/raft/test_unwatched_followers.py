@@ -9,7 +9,7 @@ import pytest
 from oarlock.errors import UsageError
 from oarlock.raft.config import Config
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, ReadIndex
-from oarlock.raft.send_policy import SMALL_BATCH
+from oarlock.raft.send_policy import UNWATCHED_ENTRIES_MAX
 from oarlock.raft.types import Configuration, Entry
 from tests.raft.alone import core, established, sent
 from tests.raft.test_off_quorum_followers import entries, propose
@@ -53,7 +53,9 @@ def test_an_unwatched_follower_acknowledges_immediately_and_applies_later():
         lambda raft: setattr(raft, "now", raft.now + INTERVAL),
         lambda raft: setattr(raft.apply_policy, "unwatched", False),
         lambda raft: append(raft, 0),
-        lambda raft: append(raft, SMALL_BATCH + 1, commit=raft.log.last_index + SMALL_BATCH),
+        lambda raft: append(
+            raft, UNWATCHED_ENTRIES_MAX + 1, commit=raft.log.last_index + UNWATCHED_ENTRIES_MAX
+        ),
         lambda raft: raft.timeout(raft.deadline),
     ],
     ids=["interval", "client", "end of the writes", "large batch", "timer"],
@@ -63,6 +65,20 @@ def test_what_ends_the_delay(event):
     assert raft.applied_index < raft.commit_index
     event(raft)
     sent(raft)
+    assert raft.applied_index == raft.commit_index
+
+
+def test_a_backlog_that_takes_several_batches_waits_only_once():
+    raft = follower(committed_bytes_max=100)
+    for _ in range(5):
+        last = raft.log.last_index
+        large = (Entry(last + 1, 2, data=bytes(100)),)
+        raft.step(AppendEntries(2, 2, 1, last, 2, commit_index=last, entries=large), raft.now)
+        sent(raft)
+    assert raft.applied_index == 2
+    raft.now += INTERVAL
+    while raft.has_more:
+        sent(raft)
     assert raft.applied_index == raft.commit_index
 
 
@@ -109,8 +125,8 @@ def test_a_large_batch_only_waits_for_the_spare_interval():
     raft = leader()
     assert propose(raft) == {2: [5]}
     raft.step(AppendEntriesReply(2, 2, 1, True, 5, 1), raft.now + SPARE)
-    raft.propose([b"x"] * SMALL_BATCH, raft.now)
-    assert len(entries(sent(raft))[3]) == SMALL_BATCH + 2
+    raft.propose([b"x"] * UNWATCHED_ENTRIES_MAX, raft.now)
+    assert len(entries(sent(raft))[3]) == UNWATCHED_ENTRIES_MAX + 2
 
 
 def test_a_read_on_the_follower_ends_the_leaders_delay():

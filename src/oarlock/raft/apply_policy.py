@@ -11,7 +11,7 @@ import math
 from typing import TYPE_CHECKING
 
 from oarlock.raft.roles import Role
-from oarlock.raft.send_policy import SMALL_BATCH
+from oarlock.raft.send_policy import UNWATCHED_ENTRIES_MAX
 from oarlock.raft.types import Entry
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class ApplyPolicy:
             and raft.now < self._due
             and log.has_committed
             and log.commit_index < log.last_index
-            and log.commit_index - raft.applied_index < SMALL_BATCH
+            and log.commit_index - raft.applied_index < UNWATCHED_ENTRIES_MAX
         )
 
     def deadline(self, raft: Raft) -> float:
@@ -52,6 +52,7 @@ class ApplyPolicy:
         last = min(log.last_to_apply(), first + _ENTRIES_MAX - 1)
         if last < first or self.delays(raft):
             return (), 0
-        self._due = raft.now + raft.config.unwatched_interval
         limit, size = log.batch_end(first, last, raft.config.committed_bytes_max)
+        if limit == last:  # Otherwise, the rest of a large backlog would wait for another interval.
+            self._due = raft.now + raft.config.unwatched_interval
         return log.take_committed(limit), size

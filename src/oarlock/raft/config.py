@@ -37,7 +37,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     write. Entries are not delayed if the follower has clients that are waiting for them.
     """
     unwatched_interval: float = 0.0
-    """Seconds over which small batches are merged for a follower whose clients are not waiting for changes.
+    """Seconds over which batches are merged for a follower whose clients are not waiting for changes.
 
     Such an *unwatched* follower applies entries at this interval. If it is off-quorum, it also receives them
     at this interval.

@@ -2,7 +2,7 @@
 
 - A new commit index can wait to be piggybacked on the next entries (`Config.commit_delay`).
 - A follower that was not needed for the latest commit (an *off-quorum* follower) can get several batches of
-  entries in one message (`Config.spare_interval`). While small batches keep committing, an unwatched
+  entries in one message (`Config.spare_interval`). While batches keep committing, an unwatched
   follower has a longer interval (`Config.unwatched_interval`).
 
 Messages to a follower are never delayed while clients of that follower are waiting for a result. Safety does
@@ -25,8 +25,8 @@ LARGE_COMMIT = 200
 the entries in parallel with the leader, so that their next acknowledgement is not delayed."""
 LARGE_COMMIT_BYTES = 16 << 10
 """The same holds for entries of this total size, because records take longer to apply than small commands."""
-SMALL_BATCH = 50
-"""Below this many entries, the fixed cost of a message or a transaction exceeds the cost of the entries."""
+UNWATCHED_ENTRIES_MAX = 1000
+"""This many entries do not wait for `Config.unwatched_interval`, because merging more would save little."""
 
 
 class SendPolicy:
@@ -53,7 +53,7 @@ class SendPolicy:
             return False
         config, sent_at = raft.config, progress.entries_sent_at
         due = sent_at + config.spare_interval
-        if progress.unwatched and raft.log.last_index - progress.next_index < SMALL_BATCH:
+        if progress.unwatched and raft.log.last_index - progress.next_index < UNWATCHED_ENTRIES_MAX:
             # If commits stall, the quorum may need this follower.
             due = max(
                 due, min(sent_at + config.unwatched_interval, self.committed_at + config.spare_interval)

@@ -21,9 +21,10 @@ from __future__ import annotations
 import math
 
 from oarlock.raft import Raft
-from oarlock.raft.send_policy import SMALL_BATCH
 from oarlock.runtime.proposals import Proposals
 
+_SMALL_BATCH = 50
+"""Below this many entries, the fixed cost of a message or a transaction exceeds the cost of the entries."""
 _SECONDS_MAX = 0.005
 """Limit on each of the two waits, however slow the commit is."""
 _COMMITS_MAX = 2
@@ -68,7 +69,7 @@ class Gathering:
             self._committed(now)
         if not proposals.queued or now >= self.deadline:
             return False
-        if proposals.count >= SMALL_BATCH or proposals.size >= _BYTES_MAX:
+        if proposals.count >= _SMALL_BATCH or proposals.size >= _BYTES_MAX:
             return False
         if proposals.awaited:
             # Until the previous batch is applied, its commands still count as pending.
@@ -78,7 +79,7 @@ class Gathering:
     def holds_stragglers(self, now: float) -> bool:
         """On a follower whose leader runs commands, return whether the queued ones wait until `deadline`."""
         raft, proposals = self._raft, self._proposals
-        if raft.leader_id == raft.id or not _CALLERS_MIN <= proposals.count < SMALL_BATCH:
+        if raft.leader_id == raft.id or not _CALLERS_MIN <= proposals.count < _SMALL_BATCH:
             return False
         if proposals.size >= _BYTES_MAX or proposals.has_urgent_queued():
             return False
@@ -89,7 +90,7 @@ class Gathering:
 
     def _committed(self, now: float) -> None:
         pending = self._proposals.count
-        if pending == self._pending_at_commit and _CALLERS_MIN <= pending < SMALL_BATCH:
+        if pending == self._pending_at_commit and _CALLERS_MIN <= pending < _SMALL_BATCH:
             self._proposals.awaited = pending
             self.deadline = now + min(_COMMITS_MAX * (now - self._sent_at), _SECONDS_MAX)
         self._pending_at_commit, self._is_committed = pending, True
