@@ -60,6 +60,10 @@ class ClusterView(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, leads=False, leader=None, leader_term=0)
 
 
+type KnownCommand = tuple[str, MethodSignature, Decode]
+"""The prefix of the state machine that runs a command, its signature, and what decodes its result."""
+
+
 class QueryCall(msgspec.Struct, frozen=True):
     """A call of a query: its method, such as `Counter.read`, and its arguments."""
 
@@ -142,11 +146,8 @@ class Access(ABC):
     """The limit on the size of a command if encoding it blocks the member; otherwise 0."""
 
     def __init__(self) -> None:
-        self.submitted: dict[str, dict[object, tuple[str, MethodSignature]]] = {}
-        """The commands that `Requests.submit` has looked up, by its prefix and the method that it was given.
-
-        Each has the prefix of the state machine that runs it, and its signature.
-        """
+        self.submitted: dict[str, dict[object, KnownCommand]] = {}
+        """The commands that `Requests.submit` has looked up, by its prefix and the given method."""
 
     @abstractmethod
     async def start(self) -> None:

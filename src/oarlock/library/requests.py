@@ -14,7 +14,7 @@ from oarlock.batteries.locks import Locks
 from oarlock.batteries.queue import Queue
 from oarlock.errors import RequestTimeout, UsageError
 from oarlock.library import tracing
-from oarlock.library.access import Access, QueryCall
+from oarlock.library.access import Access, KnownCommand, QueryCall
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.recipes.job import Job
 from oarlock.library.recipes.lock import ReplicaLock
@@ -24,7 +24,7 @@ from oarlock.machine import Machine, StateMachine
 from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.parts import locate, name_of_part
-from oarlock.machine.values.calls import MethodSignature, encode_query, spec_of_command
+from oarlock.machine.values.calls import encode_query, spec_of_command
 
 _METHOD_TYPES = frozenset({FunctionType, MethodType})
 """What a command usually is. Anything else that a caller passes may not be hashable."""
@@ -151,10 +151,8 @@ class Requests[M: StateMachine | Machine]:
         known = self._submitted.get(command) if type(command) in _METHOD_TYPES else None
         if known is None or self._fail_fast:
             return await self._submit(command, args, kwargs)
-        prefix, spec = known
-        return await self._access.submit(
-            spec.encode(prefix, args, kwargs), spec.results.decode, self._timeout
-        )
+        prefix, spec, decode = known
+        return await self._access.submit(spec.encode(prefix, args, kwargs), decode, self._timeout)
 
     def _span(self, kind: str, method: Any) -> AbstractContextManager[None]:
         return tracing.call_span(kind, self.machine, self._prefix, method, self._access.member_name)
@@ -166,16 +164,17 @@ class Requests[M: StateMachine | Machine]:
         if known is None and isinstance(command, bytes):
             data = encode_bytes(self.machine, command, args, kwargs)
             return self._access.submit(data, msgspec.msgpack.decode, self._timeout)
-        prefix, spec = known or self._look_up(command)
+        prefix, spec, decode = known or self._look_up(command)
         data = spec.encode(prefix, args, kwargs, self._access.command_bytes_max)
-        return self._access.submit(data, spec.results.decode, self._timeout)
+        return self._access.submit(data, decode, self._timeout)
 
-    def _look_up(self, command: Any) -> tuple[str, MethodSignature]:
-        """Return the prefix and the signature of a command, and remember them. Raises `UsageError`."""
+    def _look_up(self, command: Any) -> KnownCommand:
+        """Find out how to submit a command, and remember that. Raises `UsageError`."""
         machine, prefix, method = locate(self.machine, self._prefix, command)
         spec_of_command(method, machine)
         # Use the spec of the method that will run, which may be an override.
-        found = prefix, self._access.commands.find(prefix + command.__name__).spec
+        spec = self._access.commands.find(prefix + command.__name__).spec
+        found = prefix, spec, spec.results.decode
         if type(command) in _METHOD_TYPES:
             self._submitted[command] = found
         return found

@@ -87,6 +87,8 @@ class Admission:
         """The sessions for which this member has proposed a keepalive."""
         self._awaited_in_vain: object = None
         """What the members had announced when a command last waited for an upgrade that did not come."""
+        self._bound_repeat = self._repeat
+        """Each pending command keeps this. One object for each would set off the garbage collector."""
         self._runtime.pace.on_slice = self._after_slice
         self._refused = commands.refused
         self._versioned = commands.declared.version > 1 or bool(commands.declared.retired)
@@ -117,7 +119,7 @@ class Admission:
                 router.in_flight += 1
                 number, now = next(self._numbers), self._loop.time()
                 on_done = Unticketed(
-                    future, router, self._repeat, stamp, data, decode, timeout, number, now
+                    future, router, self._bound_repeat, stamp, data, decode, timeout, number, now
                 ).finish
             self._proposer.start_local(entry, on_done, timeout, IN_BULK)
             if future.done():  # It was refused, and belongs to no group.
