@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextvars import copy_context
 from functools import cached_property
 from typing import Any, cast
 
@@ -47,7 +48,7 @@ from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.values.calls import Call
 from oarlock.machine.values.usual_calls import UsualCalls
-from oarlock.machine.versions import BUILT_IN, SWITCH, ClusterVersion, NewerVersion, with_version
+from oarlock.machine.versions import BUILT_IN, SWITCH, ClusterVersion, NewerVersion, current_version
 
 
 class MachineAdapter:
@@ -175,12 +176,15 @@ class MachineAdapter:
         return self._dispatcher.apply(commands, applied_index)
 
     def ask[T](self, query: Callable[[], T]) -> T:
-        """Run a query in its caller's context, where `machine_version` returns the cluster's version."""
+        """Run a query in a copy of its caller's context, with the cluster's version and decimal context."""
+        return copy_context().run(self._ask_in_copy, query)
+
+    def _ask_in_copy[T](self, query: Callable[..., T], *arguments: Any) -> T:
+        current_version.set(self.cluster_version)
         # compat-data: 0.3, in which commands have no fixed decimal context either
-        if self.extensions.level < Since.FIXED_CONTEXT:
-            return with_version(self.cluster_version, query)
-        result: T = self.context.ask(with_version, self.cluster_version, query)
-        return result
+        if self.extensions.level >= Since.FIXED_CONTEXT:
+            self.context.set_decimal()
+        return query(*arguments)
 
     @property
     def time(self) -> float:
@@ -211,11 +215,9 @@ class MachineAdapter:
             raise with_code(
                 Busy("this member stands by: a later build has migrated the state"), "other_build"
             )
-        before = query_clock.set(clock)
-        try:
-            return self.ask(lambda: self.backend.read(query))
-        finally:
-            query_clock.reset(before)
+        context = copy_context()
+        context.run(query_clock.set, clock)
+        return context.run(self._ask_in_copy, self.backend.read, query)
 
     def without_local(self, sums: StateSums) -> StateSums:
         """Remove the checksums of the attributes that queries have changed on this member."""

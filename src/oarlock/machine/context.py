@@ -77,13 +77,13 @@ class FixedContext:
         """Store or load a snapshot, in any thread. What that changes in the context ends with the call."""
         return self._initial.copy().run(self._call, function, arguments)
 
-    def ask[T](self, query: Callable[..., T], *arguments: Any) -> T:
-        """Call a query with its caller's context variables, except for the decimal context."""
-        return copy_context().run(self._call, query, arguments)
-
     def _call[T](self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
-        decimal.setcontext(self._decimal.copy())
+        self.set_decimal()
         return function(*arguments)
+
+    def set_decimal(self) -> None:
+        """Give the current context the decimal context with which commands begin."""
+        decimal.setcontext(self._decimal.copy())
 
     def changed_decimal(self) -> DecimalSettings | None:
         """Return the decimal context if commands have changed it, which makes it a part of the state."""
