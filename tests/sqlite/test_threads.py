@@ -68,7 +68,7 @@ async def test_a_refused_write_fails_the_command_even_if_a_future_swallows_the_e
     cluster: Cluster, uses_orm: bool
 ) -> None:
     replica = await cluster.start(Bank)
-    with pytest.raises(oarlock.CommandFailed, match="another thread has tried to write"):
+    with pytest.raises(oarlock.CommandFailed, match=r"thread 'ThreadPoolExecutor.*' has tried to write"):
         await replica.submit(Bank.open_and_ignore, True, uses_orm)
     with pytest.raises(oarlock.UsageError, match=REFUSAL):
         replica.machine._set(uses_orm)

@@ -75,7 +75,7 @@ class Store:
         copy = self.copy
         if self.is_on_member and not (copy.is_writing or copy.is_reading or copy.runs_command_of_0_7):
             if examine(sql).may_write:
-                copy.has_refused_write = True
+                copy.refused_thread = threading.current_thread().name
             raise UsageError(
                 f"this thread runs no command, query or upgrade of {self.label}, so it cannot use the "
                 "database, where it would miss the changes of other calls. Let the method itself read the "

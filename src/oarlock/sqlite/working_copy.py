@@ -48,10 +48,6 @@ _CHECKPOINT_PAGES = 8000
 """A checkpoint copies each changed page only once, so rare checkpoints do less work."""
 _QUERY_STEPS = 2000
 """After how many of SQLite's instructions a query on the event loop looks at the clock: about 30 µs."""
-_WRITE_IN_THREAD = (
-    "another thread has tried to write to the database while this command ran, and was refused: let the "
-    "command itself run its statements"
-)
 
 
 class WorkingCopy:
@@ -88,8 +84,8 @@ class WorkingCopy:
         self._has_checkpoints: bool | None = None
         self.writing, self._reading = threading.Lock(), threading.RLock()
         self._writing_thread: int | None = None
-        self.has_refused_write = False
-        """Whether a thread outside the methods has tried to write since the latest command began."""
+        self.refused_thread: str | None = None
+        """The name of a thread outside the methods that has tried to write since the latest command began."""
         self._reading_thread: int | None = None
         self._is_batch = self._may_share = self._is_reset = self._is_abandoned = False
         self._epilogues = Epilogues([])
@@ -385,7 +381,7 @@ class WorkingCopy:
         if not self._is_reset:
             writer.run(RESET)
         writer.written.reset()
-        self._is_reset = self.has_refused_write = False
+        self._is_reset, self.refused_thread = False, None
         watch_frameworks()
         command, outer = RunningCommand(writer), this_thread.command
         try:
@@ -395,8 +391,11 @@ class WorkingCopy:
             for check in command.last_checks:
                 check()
             # A thread pool swallows the error, and the command would be acknowledged without those rows.
-            if self.has_refused_write and this_thread.command is command:
-                command.fail(_WRITE_IN_THREAD)
+            if self.refused_thread is not None and this_thread.command is command:
+                command.fail(
+                    f"the thread {self.refused_thread!r} has tried to write to the database while this "
+                    "command ran, and was refused: only the thread of a command can write"
+                )
         finally:
             self._writing_thread, this_thread.command = None, outer
             writer.close_cursors()
