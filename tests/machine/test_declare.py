@@ -312,3 +312,8 @@ def test_old_commands_work_after_a_parameter_with_a_default_was_added() -> None:
     assert MachineAdapter(New()).apply([Command(1, 1, old)], 1) == [21]
     with pytest.raises(IncompatibleCode, match="act takes 0 to 0 arguments, but 1 were given"):
         MachineAdapter(Narrowed()).apply([Command(1, 1, old)], 1)
+
+
+def test_a_text_exempts_no_command() -> None:
+    with pytest.raises(UsageError, match="must be True or False"):
+        command(unsafe_skip_determinism_check="false")

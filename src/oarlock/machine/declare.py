@@ -142,6 +142,8 @@ def command[Function: Callable[..., Any]](
             f"at={getattr(at, '__qualname__', at)!r}: give the method that returns the next deadline, and "
             "mark it with @oarlock.query"
         )
+    if isinstance(unsafe_skip_determinism_check, str):
+        raise UsageError('unsafe_skip_determinism_check must be True or False: "0" would be true')
     options = CommandOptions(since, former, unsafe_skip_determinism_check, "" if at is None else at.__name__)
 
     def mark(function: Function) -> Function:
