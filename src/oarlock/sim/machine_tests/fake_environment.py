@@ -25,6 +25,7 @@ names these types in annotations and type arguments, as in ``Queue[date]()``, wh
 from __future__ import annotations
 
 import builtins
+import ctypes
 import datetime
 import gc
 import os
@@ -172,6 +173,4 @@ def _writable_namespace(owner: ModuleType | type) -> dict[str, Any]:
 
 def _forget_date_methods() -> None:
     """Make Python drop its cached lookups on `date` and all subclasses, after their dictionaries changed."""
-    import ctypes  # Late, since the rest of the simulator does not need it.
-
     ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyType_Modified", ctypes.pythonapi))(datetime.date)
