@@ -217,7 +217,8 @@ class MachineAdapter:
             )
         context = copy_context()
         context.run(query_clock.set, clock)
-        return context.run(self._ask_in_copy, self.backend.read, query)
+        result: T = context.run(self._ask_in_copy, self.backend.read, query)
+        return result
 
     def without_local(self, sums: StateSums) -> StateSums:
         """Remove the checksums of the attributes that queries have changed on this member."""
