@@ -53,6 +53,6 @@ class ApplyPolicy:
         if last < first or self.delays(raft):
             return (), 0
         limit, size = log.batch_end(first, last, raft.config.committed_bytes_max)
-        if limit == last:  # Otherwise, the rest of a large backlog would wait for another interval.
+        if limit == log.last_to_apply():  # The rest of a large backlog must not wait for another interval.
             self._due = raft.now + raft.config.unwatched_interval
         return log.take_committed(limit), size
