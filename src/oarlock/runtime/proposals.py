@@ -114,7 +114,7 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
     batch: int = 0
     """The number of the last `Propose` that carried these proposals; 0 if they were appended locally."""
     losses: int = 0
-    """How often they were lost with a leader that they may have ended."""
+    """How often these proposals were lost in a change of leader that they may have caused."""
     resumes_at: float = math.inf
     """When they are queued again, if they pause after a loss."""
 
@@ -260,7 +260,7 @@ class Proposals:
             return False
         if self.is_urgent is not None and self.is_urgent(data) != bundle.is_urgent:
             return False
-        # The last awaited proposal has to wake the ready loop, which the caller only does after an `add`.
+        # The last awaited proposal has to go through `add`: only then does the caller wake the ready loop.
         if self.count + 1 == self.awaited:
             return False
         command = _TAG.pack(self._origin, self._number + 1) + data

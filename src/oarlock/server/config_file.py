@@ -164,7 +164,7 @@ def _from_yaml(flag: str, node: Node) -> str:
     if flag in _DURATIONS and not getattr(node, "style", None) and _whole(text).isdigit():
         return f"{_whole(text)}ns"
     if flag in _DIRECTORIES and guessed(node) != text:
-        # A member that used YAML's typed value for this path would otherwise start without its data.
+        # YAML's typed value would give another path. A member whose data is there must not start without it.
         other = Path(_DIRECTORIES[flag].format(guessed(node)))
         if other.exists():
             raise ValueError(

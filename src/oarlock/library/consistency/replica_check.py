@@ -185,7 +185,7 @@ class ReplicaCheck:
         self._suspect_until: dict[NodeId, float] = {}
         """The time until which each peer counts as suspect."""
         self._final_until = -math.inf
-        """The time until which this member's state counts as the one that ends a deployment."""
+        """Until this time, the member is not suspected: its peers take its state to end a deployment."""
         self._sources: list[NodeId] = []
         """The members whose state is to replace this member's. Empty unless that has been decided."""
         self._adopts = False

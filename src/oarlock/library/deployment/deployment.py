@@ -78,7 +78,7 @@ class Deployment:
         self._is_active, self._news, self._updated = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._in_force, self._has_tested = Build(""), False
         self._refetched_for: tuple[str, int] | None = None
-        """The build that was in force when this member, without a state, last asked for a new snapshot."""
+        """The build that was in force when this member last asked for a snapshot because it had no state."""
         self._tracker.on_change = self._roster.on_news = self._on_news
         self._on_news()
         if self._tracker.own.name and self._runtime.configuration.ids == (self._runtime.node_id,):

@@ -54,10 +54,11 @@ class _Kept[Q](NamedTuple):
 
 
 class QueueLists[Q]:
-    """The lists of queues for which consumers have recently waited. Consumers with equal lists share one.
+    """The lists of queues that consumers have recently waited for. Equal lists are stored only once.
 
     Args:
-        observe: Returns what observes the queue with a name. Raises `UsageError` if there can be none.
+        observe: Takes a queue's name, and returns an observer of that queue. Raises `UsageError` if the
+            queue cannot be observed.
         release: Undoes one call of `observe`.
     """
 

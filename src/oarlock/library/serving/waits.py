@@ -9,8 +9,8 @@ To claim an item, a queue worker has to submit a `get` command. The worker is th
 `put` is proposed, so that its `get` is replicated together with the `put`
 (`oarlock.library.serving.proposer`) or concurrently.
 
-A consumer has one wait for all its queues. It joins the callers of each queue, so that an item still wakes
-only one worker, and it learns which of its queues have items.
+A consumer has a single wait for all its queues. That wait joins the waiting callers of each queue, so an item
+still wakes only one worker. The consumer is told which of its queues have items.
 """
 
 from __future__ import annotations

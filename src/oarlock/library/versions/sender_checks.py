@@ -82,7 +82,10 @@ class SenderChecks:
                 )
 
     def _has_other_body(self, member: NodeId, name: str) -> bool:
-        """Whether a member is known to have other code for a command. Another Python has other bytecode."""
+        """Whether a member is known to have different code for a command.
+
+        False if that member runs another version of Python, whose bytecode differs anyway.
+        """
         report = self._reports.get(member)
         if report is None or report.bodies is msgspec.UNSET or report.python != self._code.python:
             return False

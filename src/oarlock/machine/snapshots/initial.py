@@ -210,7 +210,10 @@ class InitialState:
     # ---- Trial restores
 
     def twin(self, trial: Trial | None = None) -> Any:
-        """Return a fresh instance whose restore cannot affect the state machine, or None without twins."""
+        """Return a fresh instance that can be restored without affecting the state machine.
+
+        Return None if no such twin can be made.
+        """
         if not self.has_twins:
             return None
         trial, blank = trial or Trial(), all_attributes(self.copy)

@@ -272,11 +272,12 @@ class SnapshotMethods:
     def encode_state(
         self, state: Any, *, tags: bool = True, is_exact: bool = False, loadable: bool = True
     ) -> bytes:
-        """Encode a state in a form that keeps its time zones, and from feature level 3 its classes.
+        """Encode a state so that it keeps its time zones. From feature level 3, it also keeps its classes.
 
         Args:
             is_exact: Whether the state is proven exact, so that no comparison has to confirm the form.
-            loadable: If False, the infinities and NaN in models stay floats, as all releases sum them.
+            loadable: If False, the infinities and NaN in models stay floats, because all releases compute
+                their checksums from that form.
         """
         encoded = self._encode(form := self.codec.tagged(state, tags=tags))
         if loadable and self.needs_spelling(encoded):

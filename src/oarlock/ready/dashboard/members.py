@@ -60,7 +60,7 @@ class _LinkFetch:
         return answer
 
     def _with_url(self, member: MemberStatus) -> MemberStatus:
-        """Replace a member's monitoring address, which is only reachable from its own host."""
+        """Give a member the URL of its client port. Only its own host can reach its monitoring address."""
         url = self._urls.get(member.id)
         return replace(member, client_urls=(url,) if url else tuple(map(serve_url_of, member.peer_urls[:1])))
 
