@@ -110,7 +110,9 @@ def compare(
     for kind, program in programs.items():
         for settings in options.settings:
             name = f"{kind}, {settings}"
-            ours = members.oarlock_systems(name, program, settings, options.checkout)
+            ours = members.oarlock_systems(
+                name, program, settings, options.checkout, snapshots=options.snapshots
+            )
             pairs += [(name, other) for other in [*peers, *ours] if other != name]
             systems |= ours
     loads = {title: load._replace(at_leader=options.role == "leader") for title, load in loads.items()}

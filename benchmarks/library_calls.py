@@ -105,7 +105,7 @@ def main() -> None:
     program = [MEMBER, "uvloop" if options.uvloop else "asyncio", options.load]
     systems, pairs = {}, []
     for name in options.settings:
-        ours = members.oarlock_systems(name, program, name, options.checkout)
+        ours = members.oarlock_systems(name, program, name, options.checkout, snapshots=options.snapshots)
         pairs += [(name, other) for other in [*ours, FLOOR, *FASTEST] if other != name]
         systems |= ours
     results = asyncio.run(interleaving.compare(systems | peer_systems(options), loads, options))

@@ -15,6 +15,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from oarlock.runtime import snapshot_writer
+
 
 def replica_arguments(settings: str, directory: str, own: str, addresses: str) -> dict[str, Any]:
     """Return the arguments of `Replica` for a member program's command line, and tune the collector."""
@@ -24,6 +26,9 @@ def replica_arguments(settings: str, directory: str, own: str, addresses: str) -
     arguments = json.loads(settings)
     if threshold := arguments.pop("gc_threshold", None):
         gc.set_threshold(threshold)
+    if arguments.pop("snapshots", False):
+        # A member that was refused a permit asks again after two election timeouts, which are minutes here.
+        snapshot_writer._PERMIT_RETRY_TIMEOUTS = 1.0 / arguments["election_timeout"]
     return {"name": name, "data_dir": directory, "initial_cluster": peers, **arguments}
 
 

@@ -60,13 +60,14 @@ def _settings_name(text: str) -> str:
 
 
 def oarlock_systems(
-    name: str, program: Sequence[str], settings: str, checkouts: Sequence[Path]
+    name: str, program: Sequence[str], settings: str, checkouts: Sequence[Path], *, snapshots: bool = False
 ) -> dict[str, System]:
     """Return a system with the installed Oarlock, and one for each checkout.
 
     `program` is a script below `benchmarks` with its first arguments. The settings follow those, as JSON.
+    `snapshots` says that a load waits until each member has written one.
     """
-    arguments = {"election_timeout": ELECTION_TIMEOUT, "request_timeout": TIMEOUT}
+    arguments = {"election_timeout": ELECTION_TIMEOUT, "request_timeout": TIMEOUT, "snapshots": snapshots}
     for each in settings.split("+"):
         arguments |= SETTINGS[each]
     command = (sys.executable, str(BENCHMARKS / program[0]), *program[1:], json.dumps(arguments))
