@@ -24,6 +24,7 @@ from oarlock.machine.values.calls import encode_in_session
 from oarlock.machine.versions import NewerVersion, encode_switch
 from oarlock.sqlite.checksums import add_checksums
 from tests.platforms import not_on_windows
+from tests.polling import insist
 from tests.sqlite.members import Bank, IndexedBank, Member, Script, SharingScript
 
 FORMAT_3 = Path(__file__).with_name("format-3.snapshot.gz")
@@ -69,7 +70,11 @@ def test_a_capture_keeps_its_state_while_the_member_moves_on(tmp_path: Path) -> 
     with pytest.raises(CaptureFailed, match="abandoned"):
         next(abandoned.chunks())
     member.adapter.close()
-    assert [each.name for each in tmp_path.glob("sqlite/*")] == ["schema.sql"]
+
+    def is_tidy() -> None:
+        assert [each.name for each in tmp_path.glob("sqlite/*")] == ["schema.sql"]
+
+    insist(is_tidy)  # On Windows, a thread deletes the files that were still open.
 
 
 def sums_of(script: str) -> dict[str, int]:

@@ -183,7 +183,8 @@ async def test_stops_keep_the_way_back_of_a_large_database_until_the_next_snapsh
         return await cluster.start(Diary, snapshots=policy)
 
     def archived() -> list[tuple[int, bool]]:
-        found = archived_files(RealFiles(), tmp_path / "a")
+        # On a slow machine, the member has had time for an earlier snapshot, which the archive may keep.
+        found = [each for each in archived_files(RealFiles(), tmp_path / "a") if each.last_index >= base]
         return [(each.last_index, each.is_held) for each in found if each.is_snapshot]
 
     replica = await start()

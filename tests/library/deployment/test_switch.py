@@ -103,8 +103,12 @@ async def until_problem(replica: Any, text: str) -> None:
     await until(lambda: text in replica.health().reason)
 
 
+def tracker_of(replica: Any) -> Any:
+    return replica._access._components.machine.tracker
+
+
 def tenure_of(replica: Any) -> Any:
-    return replica._access._components.machine.tracker.latest
+    return tracker_of(replica).latest
 
 
 async def test_no_query_meets_a_state_that_is_not_migrated(shops) -> None:
@@ -150,6 +154,8 @@ async def test_a_rolling_deployment_follows_a_failure_on_all_members(shops, name
     await shops.start(names, Broken, waits=False)
     for each in shops.values():
         await until_problem(each, "exactly one euro")
+    # All members report the first failure, but each has yet to try the upgrade itself.
+    await until(lambda: all(tracker_of(each).failed_upgrade for each in shops.values()))
     await shops.deploy(names, kind)
     assert await pay(shops["a"]) == 2
 
