@@ -48,6 +48,14 @@ def await_reports(members: int) -> None:
     time.sleep(2 * REPORT_SECONDS)  # Nothing shows that a report has arrived.
 
 
+def await_warning() -> None:
+    """Wait until a member has warned of its disk. Members only look at their disks from time to time."""
+    deadline = time.monotonic() + PATIENCE
+    while not any("the disk is nearly full" in log.read_text() for log in Path().glob("m*.log")):
+        assert time.monotonic() < deadline, "no member has warned of its disk"
+        time.sleep(0.05)
+
+
 def fill(queue: oarlock.sync.NamedQueue[bytes]) -> int:
     """Put items until one is refused or there are `TOTAL_BYTES`, and return their number."""
     for count in range(TOTAL_BYTES // ITEM_BYTES):
@@ -83,6 +91,7 @@ def main() -> None:
         queue.take(timeout=0).run(drained.append)
         assert len(drained) == count > 10, (len(drained), count)
         assert fill(queue) > count / 2
+        await_warning()
         assert cluster.delete("backlog")
         queue.put(bytes(ITEM_BYTES))
 

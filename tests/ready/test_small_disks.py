@@ -43,4 +43,3 @@ def test_a_backlog_on_a_small_disk_can_be_drained_and_deleted(tmp_path: Path, si
     report = "\n".join(text[-3000:] for text in (*logs, output))
     assert program.returncode == 0, report
     assert output.count(said) == 2, report
-    assert any("the disk is nearly full" in log for log in logs), report
