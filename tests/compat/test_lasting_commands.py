@@ -111,7 +111,7 @@ async def test_the_command_of_a_lock_ends_when_the_lock_is_lost(
     """etcdctl does not stop the command."""
     program = (sys.executable, "-m", "oarlock.cli", "--endpoints", server.endpoints[0])
     async with running(
-        program, "lock", "--ttl", "2", "gone", "--", "sh", "-c", "echo; exec sleep 60"
+        program, "lock", "--ttl", "30", "gone", "--", "sh", "-c", "echo; exec sleep 60"
     ) as process:
         await read(process, 1)
         for lease in await client.leases():

@@ -41,7 +41,8 @@ async def test_a_lease_and_its_keys_exist_as_long_as_the_block(client: Client, p
 
 async def test_the_block_is_cancelled_when_its_lease_is_lost(client: Client) -> None:
     async def hold_a_revoked_one() -> None:
-        async with asyncio.timeout(60), client.lease(ttl=1) as lease:
+        # If a pause outlasts the TTL, the lease is lost for another reason, before a renewal can be refused.
+        async with asyncio.timeout(60), client.lease(ttl=6) as lease:
             with suppress(RpcError):  # the process has already exited
                 await client.lease_revoke(lease.id)
             await asyncio.Event().wait()

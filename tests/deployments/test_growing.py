@@ -83,6 +83,11 @@ async def test_with_unchanged_code_a_follower_catches_up_without_a_snapshot(
 
 
 async def test_a_member_that_took_a_peers_state_does_not_send_the_entries_before_it(member: Members) -> None:
+    async def let_b_lead() -> None:
+        """A pause of one election timeout aborts a transfer, or causes an election."""
+        if not b.is_leader:
+            await a.transfer_leadership("b")
+
     async with member("a", Bank()) as a:
         await a.submit(Bank.deposit, "ann", 100)
         await a.add_member("b", member.urls["b"], learner=True)
@@ -90,7 +95,7 @@ async def test_a_member_that_took_a_peers_state_does_not_send_the_entries_before
             await until(lambda: "ann" in repaired.money)
             # The leader may not have the acknowledgement of the snapshot yet.
             await comes_true(lambda: a.promote("b"), oarlock.ChangeRefused)
-            await a.transfer_leadership("b")
+            await comes_true(let_b_lead, oarlock.ChangeRefused, oarlock.NotLeader)
             await b.add_member("c", member.urls["c"], learner=True)
             async with member("c", machine := Limited()):
                 await b.submit(Limited.deposit, "eve", 1)

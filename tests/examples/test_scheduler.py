@@ -139,5 +139,6 @@ async def test_one_machine_works_at_a_time_through_kills_and_an_outage(machines:
     await machines.work_after(done[-1])
 
     assert machines.processes[survivor].poll() is None, machines.output(survivor)
-    assert machines.tokens() == sorted(machines.tokens())
+    tokens = machines.tokens()  # The leader keeps working, so a second reading may have more.
+    assert tokens == sorted(tokens)
     assert "Traceback" not in "".join(map(machines.output, "abc"))

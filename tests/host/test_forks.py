@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -56,13 +57,17 @@ class Notes(oarlock.StateMachine):
         return self.lines
 
 
+@pytest.fixture
+def peers() -> Iterator[dict[str, str]]:
+    with contextlib.closing(PortReservation()) as ports:
+        yield {name: f"http://127.0.0.1:{ports.take()}" for name in "ab"}
+
+
 @pytest.mark.processes
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 async def test_a_killed_member_restarts_at_once_while_a_forked_child_is_alive(
-    tmp_path: Path, loop: str
+    tmp_path: Path, peers: dict[str, str], loop: str
 ) -> None:
-    with contextlib.closing(PortReservation()) as ports:
-        peers = {name: f"http://127.0.0.1:{ports.take()}" for name in "ab"}
     cluster = ",".join(f"{name}={url}" for name, url in peers.items())
     async with oarlock.Replica(Notes(), name="b", data_dir=None, initial_cluster=peers) as other:
         process = await asyncio.create_subprocess_exec(

@@ -126,7 +126,7 @@ def test_a_timeout_at_any_step_leaves_nothing_in_the_queue(client, monkeypatch, 
 
 def test_a_lost_lock_is_noticed(client: Client) -> None:
     lost = threading.Event()
-    lock = client.lock("l", ttl=1, on_lost=lost.set)
+    lock = client.lock("l", ttl=60, on_lost=lost.set)
     lock.__enter__()
     client.lease_revoke(lock.id)
     assert lost.wait(PATIENCE)
