@@ -259,11 +259,18 @@ async def test_a_handover_waits_only_for_the_request_timeout(team, caplog):
         with suppress(oarlock.RequestTimeout, oarlock.ChangeRefused):
             await leader._access.transfer_leadership(0, 0.2)
         assert "has not stopped within 0.2 s" in caplog.text
+        # After a timeout, the transfer goes on, and `hand_over` would take this member for the leader.
+        await until(lambda: not leader._access.running().raft.transferring)
         await hand_over(team, leader.name)
         await leader.submit(Counter.add, 1)
         assert len(runs) == 1
         release.set()
-        await until(lambda: len(runs) == 2)
+
+        async def runs_again():
+            await hand_over(team, leader.name)  # The target of an aborted transfer may still have taken over.
+            assert len(runs) == 2
+
+        await comes_true(runs_again)
 
 
 @pytest.mark.slow

@@ -50,8 +50,9 @@ async def test_ten_that_start_at_once_get_in_and_a_learner_takes_the_place_of_a_
     assert fleet[leader].removed.done()
     await fleet[leader].leave()
     await fleet.stop(leader)
-    await until(lambda: (len(fleet["k"].members), len(fleet.voters("k"))) == (10, 5))
-    assert await fleet["j"].submit(Counter.add, 1) == 6
+    *_, writer, observer = fleet.members  # After an election, any voter may have been the leader.
+    await until(lambda: (len(fleet[observer].members), len(fleet.voters(observer))) == (10, 5))
+    assert await fleet[writer].submit(Counter.add, 1) == 6
 
 
 async def test_the_same_arguments_serve_after_a_restart_and_after_the_loss_of_the_data(fleet: Fleet) -> None:

@@ -151,6 +151,7 @@ def test_another_thread_settles_wakes_and_closes(cluster):
             (consumer.wake, []),
             (consumer.close, []),
         ):
+            consumer._is_full = False  # It stays set if the previous take was woken just before its wait.
             taking = pool.submit(consumer.take)
             while not consumer._is_full:
                 assert not taking.done()

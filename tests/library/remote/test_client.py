@@ -91,7 +91,9 @@ async def test_commands_run_once_while_the_client_fails_over_to_members_that_it_
     await members.stop(next(name for name in "bc" if name != connected))
 
     async def left() -> bool:
-        return client.endpoint is None and "cannot reach a quorum" in client._access._link.obstacle()
+        # The client may not have dialed a stopped member yet when it leaves this one.
+        parts = "cannot reach a quorum", "connection refused"
+        return client.endpoint is None and all(part in client._access._link.obstacle() for part in parts)
 
     await eventually(left)
     with pytest.raises(oarlock.RequestTimeout, match=r"nothing was done: .*connection refused"):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
@@ -336,8 +337,10 @@ async def test_a_thread_can_poll_without_waiting(machine: Machine, shared: bool)
             replica.submit(test_shared.Shop.repeat, "one")
             assert cast(AppliedCommand, next(events)).result == "one"
             replica.submit(test_shared.Shop.repeat, "two")
-            polled = (events.poll(0) for _ in range(20_000))
-            assert cast(AppliedCommand, next(filter(None, polled), None)).result == "two"
+            deadline = time.monotonic() + PATIENCE
+            while (event := events.poll(0)) is None:
+                assert time.monotonic() < deadline
+            assert cast(AppliedCommand, event).result == "two"
 
     await asyncio.to_thread(work)
 
