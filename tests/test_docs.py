@@ -267,6 +267,11 @@ async def test_the_job_in_the_guide_to_elections_continues_after_an_outage(tmp_p
                 return token
         raise AssertionError((await running.stderr.read()).decode())
 
+    async def until_warned(text: bytes) -> None:
+        """Skip other reasons, because a busy machine can exceed the short limits without an outage."""
+        while text not in (line := await running.stderr.readline()):
+            assert b"campaigning again" in line
+
     async with SingleMember(tmp_path) as member, asyncio.timeout(PATIENCE):
         code = re.sub(r"Client\(\[.*\]\)", f"Client('{member.endpoint}', timeout=0.3)", program)
         code = code.replace("ttl=10", "ttl=1").replace("sleep(1)", "sleep(0.05)")
@@ -276,8 +281,8 @@ async def test_the_job_in_the_guide_to_elections_continues_after_an_outage(tmp_p
         try:
             first = await next_token()
             member.replica.failure = NotLeader()
-            assert b"campaigning again: lease" in await running.stderr.readline()
-            assert b"no answer within 0.3 s" in await running.stderr.readline()
+            await until_warned(b"campaigning again: lease")
+            await until_warned(b"no answer within 0.3 s")
             member.replica.failure = None
             assert await next_token(first) > first
         finally:

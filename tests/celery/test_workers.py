@@ -111,7 +111,9 @@ def test_a_new_worker_learns_of_revocations_and_a_dead_one_leaves_nothing(
     revoked, other = (shop.note.apply_async([each], queue="mail") for each in ("revoked", "other"))
     revoked.revoke(wait=True, timeout=0.01)
     shop.until(lambda: revoked.state == "REVOKED")
+    second = shop.worker("--queues everybody", mingle=True)
     while "sync with 1 nodes" not in shop.log():  # Celery only waits a second for the other workers.
+        kill(second)  # Otherwise, it would answer the next one, too.
         second = shop.worker("--queues everybody", mingle=True)
     name = shop.log().rpartition(" ready")[0].split()[-1]
     shop.app.control.add_consumer("mail", destination=[name], reply=True, timeout=PATIENCE)

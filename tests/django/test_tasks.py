@@ -91,11 +91,11 @@ def test_async_calls_failures_and_database_connections(site: Site) -> None:
 
 
 def test_a_task_over_its_time_limit_ends_with_its_programs(site: Site) -> None:
-    site.worker("--time-limit 2")
+    site.worker("--time-limit 5")  # The limit includes the start of a process, for both tasks.
     hanging, following = site("[hang.enqueue(), note.enqueue(1)]")
     failed = site.finished(hanging)
     assert failed["errors"] == [
-        ["TimeoutError", "TimeoutError: the task was killed at its time limit of 2 s\n"]
+        ["TimeoutError", "TimeoutError: the task was killed at its time limit of 5 s\n"]
     ]
     [pids] = site.events("hang")
     site.until(lambda: not any(map(is_running, pids)))

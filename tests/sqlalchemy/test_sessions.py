@@ -8,6 +8,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, closing, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -23,7 +24,7 @@ from oarlock.machine.execution.on_leader.executor import Sender
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlalchemy import engine
 from oarlock.sqlite.calls import run_call
-from tests.polling import PATIENCE, until
+from tests.polling import PATIENCE, comes_true, until
 from tests.settings import NIGHTLY
 from tests.sqlalchemy.bank import Account, Base, Teller, bank_with, follow, held
 from tests.sqlite.cluster import Cluster
@@ -377,12 +378,16 @@ def test_an_exception_at_any_point_leaves_nothing_for_the_next_command(ending: A
 
 @pytest.mark.slow
 async def test_a_cluster_keeps_nothing(tmp_path: Path) -> None:
+    async def let_lead(member: Any) -> None:
+        if (leader := (await by_role(replicas))[0]) is not member:
+            await leader.transfer_leadership(member.name)
+
     Bank = bank_with(expire_on_commit=False)
     async with AsyncExitStack() as stack:
         replicas = await Cluster(tmp_path, stack).start_three(Bank)
         for count, member in enumerate(replicas * 2):
-            if (leader := (await by_role(replicas))[0]) is not member:
-                await leader.transfer_leadership(member.name)
+            # A pause of this process aborts a transfer.
+            await comes_true(partial(let_lead, member), oarlock.RequestError, oarlock.ChangeRefused)
             with pytest.raises(CommandFailed, match="not enough money"):
                 await replicas[0].submit(Bank.run, [DEBIT, RAISE])
             await replicas[1].submit(Bank.run, [["add", "ann", 1], COMMIT])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -52,8 +53,10 @@ def test_it_answers_every_request_and_reports_percentiles(
 
 
 def test_the_report_for_people_names_what_was_measured(oarlock: Oarlock, member: ProcessCluster) -> None:
-    code, out, _ = oarlock("bench", "put", "--duration", "300ms", "--endpoints", member.endpoints[0])
-    assert code == 0
+    code, out, err = oarlock("bench", "put", "--duration", "300ms", "--endpoints", member.endpoints[0])
+    counts = dict(re.findall(r"(answered|failed) +([0-9,]+)", out))
+    # A busy member may answer nothing in so short a time, which counts as a failure.
+    assert (code, counts["failed"]) == (1 if counts["answered"] == "0" else 0, "0"), err
     assert "put: 100 clients on 10 connections" in out
     for word in ("answered", "per second", "p99.9", "load generator"):
         assert word in out

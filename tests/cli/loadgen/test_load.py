@@ -228,6 +228,8 @@ async def test_a_shutdown_is_measured_by_the_longest_gap_between_acknowledgement
         began = asyncio.get_running_loop().time()
         for outage in (0.1, 0.3, 0.1):
             fake.broken = True
+            # This round trip lets earlier acknowledgements arrive. A late one would shorten the gap.
+            await leader_endpoint([fake.endpoint])
             await asyncio.sleep(outage)
             fake.broken = False
             asked = len(fake.requests)

@@ -69,7 +69,11 @@ def test_only_the_page_can_read_and_act_and_only_on_what_it_has_shown(oarlock_me
         assert mail.size() == 2
         assert "done" in request(address, "act", {**delete, "id": jobs[1]})[1]
         assert mail.size() == 1
-        assert request(address, "ticket")[1]["members"][0]["name"] == "test"
+
+        def names_the_member():
+            assert request(address, "ticket")[1]["members"][0]["name"] == "test"
+
+        insist(names_the_member)  # The dashboard polls for the status in the background.
 
 
 @pytest.mark.parametrize(("act", "verb"), [("retry_dead", "Retried"), ("delete_dead", "Deleted")])

@@ -12,7 +12,7 @@ from oarlock.library.member import admin_requests
 from tests.cli.conftest import Oarlock
 from tests.library import test_replica
 from tests.library.test_replica import Team
-from tests.polling import PATIENCE, until
+from tests.polling import PATIENCE, comes_true, until
 
 pytestmark = pytest.mark.slow
 _skip_disk_syncs, team = test_replica._skip_disk_syncs, test_replica.team
@@ -38,10 +38,13 @@ async def test_a_dead_host_is_found_and_removed(
         ):
             await client.members()
 
-    _, text = await run("replica", "status", directory)
-    assert [line.split()[0] for line in text.splitlines()[:3]] in (["a", "b", "c"], ["a", "c", "b"])
-    assert "not queried" not in text
-    assert "quorum" not in text
+    async def misses_nobody() -> None:
+        _, text = await run("replica", "status", directory)
+        assert [line.split()[0] for line in text.splitlines()[:3]] in (["a", "b", "c"], ["a", "c", "b"])
+        assert "not queried" not in text
+        assert "quorum" not in text
+
+    await comes_true(misses_nobody)  # After a pause of this process, the leader has not heard from a quorum.
 
     await team.members.pop("c").close()
     await team.leader()

@@ -32,6 +32,12 @@ CLICK_AGAIN = """(button, detail) => {
   button.addEventListener("click", again, { once: true });
 }"""
 """A script that follows the next click on a button with another one at the same point."""
+RECORD_OUTCOMES = """(element) => {
+  window.outcomes = [];
+  const record = () => /^(Waiting|$)/.test(element.textContent) || window.outcomes.push(element.textContent);
+  new MutationObserver(record).observe(element, { childList: true });
+}"""
+"""A script that keeps the outcomes of all later actions, because the page shows a success only briefly."""
 
 
 @pytest.fixture
@@ -68,6 +74,12 @@ def row(page, section, text):
     return page.get_by_role("region", name=section, exact=True).get_by_role("row").filter(has_text=text)
 
 
+def outcomes(page, count):
+    """Wait until `RECORD_OUTCOMES` has a number of outcomes, and return all that it has."""
+    page.wait_for_function("(count) => window.outcomes.length >= count", arg=count, timeout=1000 * PATIENCE)
+    return page.evaluate("window.outcomes")
+
+
 def test_a_failed_job_is_found_retried_and_seen_to_finish(member, aside, open_page):
     mail, sent, may_finish = member.client.queue("mail", dict[str, str]), [], threading.Event()
     job = aside(fail, mail, {"to": "ann"}, "no such user")
@@ -90,6 +102,7 @@ def test_a_failed_job_is_found_retried_and_seen_to_finish(member, aside, open_pa
         expect(failed.get_by_text(re.compile(r"test_dashboard:\d+ in fail"))).to_be_visible()
         assert violations(page) == []
 
+        page.locator("#outcome").evaluate(RECORD_OUTCOMES)
         page.get_by_role("button", name=f"Retry job {job}").click()
         page.get_by_role("button", name="1 running").click()
         expect(queue.locator(".jobs")).to_contain_text(re.compile(f"Job {job} held by .+/\\d+ for"))
@@ -106,7 +119,7 @@ def test_a_failed_job_is_found_retried_and_seen_to_finish(member, aside, open_pa
         page.get_by_role("button", name="Delete all").click()
         assert aside(mail.size) == 1
         page.get_by_role("button", name="Delete 1 job").click()
-        expect(page.locator("#outcome")).to_have_text("Deleted 1 dead letter.")
+        assert outcomes(page, 2) == [f"Job {job} was retried.", "Deleted 1 dead letter."]
         assert aside(mail.size) == 0
 
 
@@ -118,6 +131,8 @@ def test_a_button_that_is_pressed_twice_retries_one_job(member, aside, open_page
     mail = member.client.queue("mail", int)
     jobs = [aside(fail, mail, number, "no such user") for number in range(6)]
     with visit(open_page, "--endpoints", member.url, fragment="#queue=mail", height=1200) as page:
+        page.locator("#outcome").evaluate(RECORD_OUTCOMES)
+        retried = [f"Job {job} was retried." for job in jobs[:3]]
         for place, clicks in enumerate((2, 1)):  # Some browsers report a double tap as two single clicks.
             retry = page.get_by_role("button", name=f"Retry job {jobs[place]}")
             retry.hover()
@@ -126,7 +141,7 @@ def test_a_button_that_is_pressed_twice_retries_one_job(member, aside, open_page
             retry.click()
             expect(retry).to_have_count(0)
             page.wait_for_function("() => window.clickedAgain")
-            expect(page.locator("#outcome")).to_have_text(f"Job {jobs[place]} was retried.")
+            assert outcomes(page, place + 1) == retried[: place + 1]
 
         page.get_by_role("button", name=f"Retry job {jobs[2]}").focus()
         page.keyboard.down("Enter")
@@ -135,7 +150,7 @@ def test_a_button_that_is_pressed_twice_retries_one_job(member, aside, open_page
         page.keyboard.down("Enter")
         page.keyboard.up("Enter")
         expect(page.get_by_role("button", name="3 waiting")).to_be_visible()
-        expect(page.locator("#outcome")).not_to_contain_text("Failed")
+        assert outcomes(page, 3) == retried
         assert aside(dead, mail) == jobs[3:]
 
 
