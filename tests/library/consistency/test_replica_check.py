@@ -158,7 +158,10 @@ async def test_a_state_that_differs_is_found_although_the_results_are_equal() ->
     async with raffles("a", "b", "c") as replicas:
         await replicas[0].submit(Raffle.draw, "1")
         await replicas[0].submit(Raffle.draw, "2")
-        await asyncio.sleep(0.5)
+        # A difference names all commands since the last comparison that has found the states equal.
+        drawn = replicas[0].status().applied_index
+        checks = [replica._access._components.safeguards._check for replica in replicas]
+        await until(lambda: all(check._equal_at >= drawn for check in checks))
         assert not any(replica.status().difference for replica in replicas), "the order of lists may differ"
         await replicas[0].submit(Raffle.swap)
         await until(lambda: replicas[2].status().snapshot.index > 0 and bool(replicas[2].health()))

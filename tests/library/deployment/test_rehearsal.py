@@ -15,6 +15,9 @@ from tests.polling import PATIENCE, eventually, until
 pytestmark = pytest.mark.slow
 shops = test_deployment.shops
 
+STABLE = {"election_timeout": 10.0}
+"""A busy machine must not cause an election, during which callers hear that there is no leader."""
+
 runs: list[str] = []
 may_end = threading.Semaphore(0)
 
@@ -47,9 +50,9 @@ def roster_of(replica):
 
 
 async def test_a_migration_is_rehearsed_once_whoever_goes_on(shops, monkeypatch) -> None:
-    await shops.start("abc", Notes, election_timeout=1.0)
-    await shops.deploy("a", TaggedNotes, election_timeout=1.0)
-    await shops.deploy("b", TaggedNotes, election_timeout=1.0, waits=False)
+    await shops.start("abc", Notes, **STABLE)
+    await shops.deploy("a", TaggedNotes, **STABLE)
+    await shops.deploy("b", TaggedNotes, waits=False, **STABLE)
     async with oarlock.connect(Notes, shops.serve["c"]) as client:
 
         async def callers_hear_of_it() -> None:

@@ -61,7 +61,9 @@ async def test_the_log_of_an_election_is_bounded(team: Team) -> None:
         while replica.status().applied_index < 100:
             async with replica.lock("job"):
                 pass
-        assert replica.status().snapshot.index > 0
+        await until(lambda: replica.status().snapshot.index > 0)  # It is written in the background.
+        async with replica.lock("job"):  # The log is trimmed when the next entry is applied.
+            pass
         assert replica._access.started().raft.log.base_index > 0
 
 

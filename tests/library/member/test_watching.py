@@ -279,24 +279,25 @@ async def test_a_shared_member_is_watched_from_its_workers_and_over_http(
     async with oarlock.Replica(
         Counter[str](), name="a", data_dir=tmp_path, initial_cluster=peers, monitor=port, shared=True
     ) as replica:
+        registry = CollectorRegistry()
+        registry.register(replica.collector())
 
         async def healthy() -> None:
+            """Any pause of the member may make it seem silent, so the metric is part of the wait."""
             assert replica.health(), replica.health().reason
+            assert b"\netcd_server_is_leader 1.0\n" in generate_latest(registry)
 
         async def unhealthy() -> None:
             assert replica.health().reason == "this member has stopped: its process does not answer"
+            assert b"\netcd_server_has_leader 0.0\n" in generate_latest(registry)
 
         await comes_true(healthy)
         assert (await http_get(port, "/health"))[0] == 200
-        registry = CollectorRegistry()
-        registry.register(replica.collector())
-        assert b"\netcd_server_is_leader 1.0\n" in generate_latest(registry)
         process = member_in(tmp_path)
         assert process is not None
         os.kill(process, signal.SIGSTOP)
         try:
             await comes_true(unhealthy)
-            assert b"\netcd_server_has_leader 0.0\n" in generate_latest(registry)
         finally:
             os.kill(process, signal.SIGCONT)
         await comes_true(healthy)

@@ -15,6 +15,9 @@ from tests.polling import PATIENCE, until
 
 pytestmark = pytest.mark.slow
 
+STABLE = {"election_timeout": 10.0}
+"""A busy machine must not cause an election, which would end the attempts that the leader holds back."""
+
 
 class SlowLinks:
     """Holds back the entries of a leader, and lets the other messages overtake them."""
@@ -36,7 +39,8 @@ class SlowLinks:
 
 async def first_attempt(members: Members, amount: int, *, expiring: bool = False):
     """Return a leader, its slow links, and a function that repeats a command that has timed out."""
-    await members.start("abc", election_timeout=2.0)
+    # A read waits one election timeout for an expiry, so a long one would make that test slow.
+    await members.start("abc", **{"election_timeout": 2.0} if expiring else STABLE)
     [leader] = [each for each in members.running.values() if each.status().role == "leader"]
     frontend, session = leader._access.frontend, await leader.session()
     if expiring:
@@ -87,7 +91,7 @@ async def test_a_read_does_not_wait_for_an_expiry_to_be_logged_behind_a_backlog(
 
 @pytest.mark.slow
 async def test_clients_leave_a_follower_whose_commands_keep_waiting_for_its_link(members: Members) -> None:
-    await members.start("abc", election_timeout=2.0)
+    await members.start("abc", **STABLE)
     name, slow = next(each for each in members.running.items() if not each[1].is_leader)
     client = members.connect(name)
     await client.wait_for_leader()

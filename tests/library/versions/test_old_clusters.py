@@ -127,7 +127,7 @@ async def test_commands_fail_until_a_quorum_has_the_level_and_then_the_older_min
             ways_up = r"before Oarlock 0\.8: b, c\. Either .* Oarlock 0\.10 first, .* or stop them all"
             with pytest.raises(oarlock.WrongVersion, match=ways_up):
                 await client.submit(client.machine.hits.add, "x")
-            assert await cluster.levels() == {3}
+            await cluster.until_at_level(3)
 
             await cluster.stop("b")
             await cluster.start("b", NEW)
