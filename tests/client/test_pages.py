@@ -7,6 +7,7 @@ import threading
 from typing import Any
 
 from oarlock.client.status_pages import fetch_page
+from tests.polling import PATIENCE
 
 
 def answered_with(*parts: bytes, forever: bytes = b"") -> Any:
@@ -26,7 +27,8 @@ def answered_with(*parts: bytes, forever: bytes = b"") -> Any:
 
         thread = threading.Thread(target=serve)
         thread.start()
-        answer = fetch_page(f"http://127.0.0.1:{server.getsockname()[1]}/status", dict[str, int], 0.5, None)
+        url = f"http://127.0.0.1:{server.getsockname()[1]}/status"
+        answer = fetch_page(url, dict[str, int], 0.5 if forever else PATIENCE, None)
         thread.join()
         return answer
 

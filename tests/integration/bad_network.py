@@ -70,13 +70,18 @@ class Cluster:
         process.kill()
         process.wait()
 
+    async def answers(self):
+        """Return the result of `statuses`, and assert that all running members have answered in time."""
+        statuses = await self.statuses()
+        assert sum(isinstance(each, Status) for each in statuses.values()) == len(self.processes), statuses
+        return statuses
+
     async def leader(self):
         """Return the leader's status, once all running members follow it and have applied its log."""
 
         async def settled():
-            statuses = [each for each in (await self.statuses()).values() if isinstance(each, Status)]
+            statuses = [each for each in (await self.answers()).values() if isinstance(each, Status)]
             leaders = [each for each in statuses if each.role == "leader"]
-            assert len(statuses) == len(self.processes)
             assert len(leaders) == 1
             assert {(each.leader, each.applied_index) for each in statuses} == {
                 (leaders[0].id, leaders[0].last_index)
@@ -177,7 +182,7 @@ async def slow_links(cluster, rate, queue):
     writing = asyncio.create_task(cluster.write(after.name, cluster.largest))
 
     async def is_sending():
-        [now] = [each for each in (await cluster.statuses()).values() if each.name == after.name]
+        [now] = [each for each in (await cluster.answers()).values() if each.name == after.name]
         assert bytes_sent(now) > bytes_sent(after) + cluster.largest
 
     await comes_true(is_sending)
@@ -224,7 +229,7 @@ async def dead_name(election_timeout):
         cluster.kill("b")
         cluster.start("b")
         seconds = await timed(cluster.write("b", 1))
-        findings = [each.text for each in diagnose(await cluster.statuses())]
+        findings = [each.text for each in diagnose(await comes_true(cluster.answers))]
     return {"restart_seconds": seconds, "findings": findings}
 
 

@@ -295,7 +295,10 @@ async def test_a_new_member_keeps_its_id_while_its_leader_cannot_reach_it(make: 
             if peer["progress"]
         )
 
-    await shows(await leader_of(cluster.members[:2]), has_waited)
+    async def leader_has_waited() -> None:
+        assert has_waited(await status_of(await leader_of(cluster.members[:2])))
+
+    await comes_true(leader_has_waited)
     status = await status_of(new)
     assert (status["id"], status["state"]) == (own, "serving")
 

@@ -59,8 +59,8 @@ async def test_a_member_continues_alone_with_all_its_data_and_gets_new_members(t
             for number in range(50):
                 await client.put(f"k{number}", "acknowledged")
             lease = await client.lease_grant(600)
-            await client.put("leased", "v", lease=lease.id)
             await client.user_add("ann", "secret")
+            await client.put("leased", "v", lease=lease.id)  # last, as `agreed_hash` waits for a revision
             before = await client.status()
         data = await agreed_hash(cluster.endpoints)
         assert "in use by process" in run(EXAMINE, last, first).stderr

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.server.processes import MemberProcess, ProcessCluster, http_get
+from oarlock.sync import Client
 from tests.integration.conftest import UNSYNCED, run_program
 from tests.polling import PATIENCE, eventually
 from tests.unused import unused_url
@@ -45,8 +46,12 @@ def ctl(three: ProcessCluster, etcdctl: str) -> Etcdctl:
     """Run etcdctl on all current members. Repeat it if a transfer of leadership was aborted."""
 
     def run(*arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        endpoints = ",".join(member.endpoint for member in three.members if member.running)
-        command = ("env", "ETCDCTL_API=3", etcdctl, "--endpoints", endpoints, *arguments)
+        endpoints = [member.endpoint for member in three.members if member.running]
+        if arguments == ("member", "list"):  # version 3.4 asks any member for its own view, which may lag
+            for endpoint in endpoints:
+                with Client(endpoint, timeout=PATIENCE) as client:
+                    client.members()
+        command = ("env", "ETCDCTL_API=3", etcdctl, "--endpoints", ",".join(endpoints), *arguments)
         deadline = time.monotonic() + PATIENCE
         while True:
             done = run_program(*command, check=False)

@@ -99,16 +99,15 @@ async def test_members_of_both_releases_get_snapshots_from_each_other(
         for leader, lagging in ((new, old), (old, new)):
             await lead(cluster, cluster.members.index(leader))
             lagging.kill()
+            last_index = max([(await status_of(each))["last_index"] for each in (leader, other)])
 
-            async def needs_a_snapshot(
-                leader: MemberProcess = leader, lagging: MemberProcess = lagging
-            ) -> None:
+            async def needs_a_snapshot(leader: MemberProcess = leader, last_index: int = last_index) -> None:
                 await write_keys(leader.endpoint, range(200))
-                status = await status_of(leader)
-                progress = next(peer["progress"] for peer in status["peers"] if peer["name"] == lagging.name)
-                assert progress["match_index"] + 1 < status["first_index"]
+                for each in (leader, other):
+                    assert last_index + 1 < (await status_of(each))["first_index"]
 
             await comes_true(needs_a_snapshot)
+            await lead(cluster, cluster.members.index(leader))  # a pause may have caused an election
             lagging.start()
             await lagging.wait_ready(PATIENCE, page="/readyz")
             assert "installed a snapshot of" in lagging.log_file.read_text()

@@ -14,6 +14,7 @@ from oarlock.errors import OarlockError
 from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.integration.accidents import oarlock
 from tests.integration.conftest import UNSYNCED
+from tests.integration.traffic import leader_of, status_of
 from tests.polling import PATIENCE, comes_true
 
 pytestmark = pytest.mark.processes
@@ -105,6 +106,17 @@ async def test_a_member_with_an_old_copy_of_its_data_returns(cluster: ProcessClu
     victim.start()
     await victim.wait_ready()
     await put(cluster, "k2", "k3")
+
+    async def has_acknowledged() -> None:
+        """The copy is only stale if a peer has seen more of the member. A leader is in a later term."""
+        leader = await leader_of(cluster.members)
+        if leader is not victim:
+            status = await status_of(leader)
+            [progress] = [peer["progress"] for peer in status["peers"] if peer["name"] == victim.name]
+            assert progress
+            assert progress["match_index"] == status["last_index"]
+
+    await comes_true(has_acknowledged)
     victim.kill()
     shutil.rmtree(directory)
     copy.rename(directory)

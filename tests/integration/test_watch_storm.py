@@ -109,14 +109,18 @@ async def test_watches_continue_after_their_member_received_a_snapshot(tmp_path:
         await stream.send(rpc_pb2.WatchRequest(create_request=create).SerializeToString())
         await write_keys(leader.endpoint, range(100))
         member.freeze()
+        others = [each for each in cluster.members if each is not member]
         written = 100
         # The member's socket takes entries until the leader decides on a snapshot. It needs that one only if
         # the leader has also dropped the entries after those.
-        last_sent = math.inf
-        while (status := await status_of(leader))["first_index"] <= last_sent + 1:
+        last_sent: dict[int, int] = {}  # by term, because a pause may cause an election
+        while True:
+            status = await status_of(await leader_of(others))
             [progress] = [peer["progress"] for peer in status["peers"] if peer["name"] == member.name]
-            if progress["state"] == "snapshot":
-                last_sent = min(last_sent, status["last_index"])
+            if progress and progress["state"] == "snapshot":
+                last_sent.setdefault(status["term"], status["last_index"])
+            if status["first_index"] > last_sent.get(status["term"], math.inf) + 1:
+                break
             await write_keys(leader.endpoint, range(written, written + 1000), clients=8)
             written += 1000
         member.thaw()

@@ -74,7 +74,8 @@ async def test_a_member_that_joined_keeps_its_address_when_the_founders_change_t
     await site.serve(*founders, joined())
 
     async def is_recorded() -> None:
-        assert addresses(founders[0])["a"] == renamed["a"]
+        """Each founder may record its own address, one after the other."""
+        assert renamed.items() <= addresses(founders[0]).items()
 
     await comes_true(is_recorded)
     assert addresses(founders[0]) == renamed | {"d": site.ip["d"]}
