@@ -5,10 +5,13 @@ from __future__ import annotations
 import gc
 import itertools
 import sys
+from decimal import Decimal
 
 import pytest
 
+from oarlock import RequestTimeout
 from oarlock.library.remote import lane, pool
+from oarlock.library.remote.failures import Failure
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.sync import held_lease
 from oarlock.sync.background import wait
@@ -135,3 +138,12 @@ def test_an_item_is_acknowledged_or_available_again(client):
 
     queue.put("item")
     at_every_step(work, check)
+
+
+@pytest.mark.parametrize("error", [RequestTimeout(1.0, True), ValueError(Decimal("2.50"))])
+def test_an_error_of_the_member_does_not_become_another(error):
+    failure, step = Failure.of(error), 0
+    while interrupt(failure.exception, step):
+        step += 1
+    assert step > 10
+    assert repr(failure.exception()) == repr(error)

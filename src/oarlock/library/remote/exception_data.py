@@ -24,6 +24,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from oarlock.library.type_reference import module_of
+from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.graph import attributes
 
 BYTES_MAX = 1 << 16
@@ -133,9 +134,15 @@ def _member_names(value: Any) -> list[str]:
 
 def decode_data(encoded: bytes, find: Callable[[str, str], Any], fallback: object) -> Any:
     """Decode a result of `DataEncoder.encode`. Return `fallback` if this process cannot rebuild the value."""
+
+    def decode(data: bytes) -> Any:
+        return _value(msgspec.msgpack.decode(data), find, 0)
+
     try:
-        return _value(msgspec.msgpack.decode(encoded), find, 0) if 0 < len(encoded) <= BYTES_MAX else fallback
+        return decode(encoded) if 0 < len(encoded) <= BYTES_MAX else fallback
     except Exception:  # for example, a class is unknown or has other fields here
+        if was_interrupted(decode, encoded):
+            raise
         return fallback
 
 

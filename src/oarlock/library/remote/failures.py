@@ -26,6 +26,7 @@ from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed, ResultToo
 from oarlock.library.remote.exception_data import DataEncoder, decode_data, is_record_or_enum
 from oarlock.library.remote.wire_names import pinned_class, pinned_module
 from oarlock.library.type_reference import module_of
+from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.error_texts import FRAMES
 
 _TEXT_MAX = 10_000
@@ -135,8 +136,12 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
         error: Exception | None = None
         accepted = isinstance(kind, type) and issubclass(kind, Exception)
         if accepted and not issubclass(kind, StopIteration | StopAsyncIteration):  # they would end a loop
-            with suppress(Exception):  # an argument has become text, such as the list in an `ExceptionGroup`
-                error = self._with_data(find)._build(kind)
+            build = self._with_data(find)._build
+            try:
+                error = build(kind)
+            except Exception:  # an argument has become text, such as the list in an `ExceptionGroup`
+                if was_interrupted(build, kind):
+                    raise
         if error is None:
             error = CommandFailed(f"{self.name}: {', '.join(map(str, self.arguments))}")
         elif self.cause is not None:

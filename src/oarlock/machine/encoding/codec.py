@@ -122,7 +122,7 @@ def with_text_dates(value: Any) -> bytes:
     return encode_value(msgspec.to_builtins(value, builtin_types=kept, enc_hook=fields_of))
 
 
-def was_interrupted(decode: Callable[[Any], object], encoded: bytes | Raw) -> bool:
+def was_interrupted[T](decode: Callable[[T], object], encoded: T) -> bool:
     """Return whether a failed decoding succeeds now, so that its exception came from a signal handler."""
     try:
         decode(encoded)
