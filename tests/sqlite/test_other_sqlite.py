@@ -225,6 +225,7 @@ def test_a_member_that_returns_with_the_old_version_takes_a_snapshot(shops: Shop
 
 def test_large_writes_of_bound_values_halt_no_member_of_a_mixed_cluster(shops: Shops) -> None:
     shops.start("abc", OLD)
+    shops.check_totals()  # A healthy member may not have applied the initial rows yet.
     shops.stop("c")
     shops.start("c", NEW)
     shops.load("c", "whole " * 20 + "large")
