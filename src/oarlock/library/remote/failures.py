@@ -131,12 +131,15 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
 
     def exception(self, find: FindClass = any_imported) -> Exception:
         """Rebuild the exception, or return a `CommandFailed` if `find` does not accept its class."""
+
+        def build(kind: Any) -> Exception:
+            return self._with_data(find)._build(kind)
+
         name = self.subclass or self.name
         kind = pinned_class(self.module, name) or find(self.module, name)
         error: Exception | None = None
         accepted = isinstance(kind, type) and issubclass(kind, Exception)
         if accepted and not issubclass(kind, StopIteration | StopAsyncIteration):  # they would end a loop
-            build = self._with_data(find)._build
             try:
                 error = build(kind)
             except Exception:  # an argument has become text, such as the list in an `ExceptionGroup`
