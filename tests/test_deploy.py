@@ -16,7 +16,7 @@ import yaml
 from oarlock.host.addresses import is_loopback
 from oarlock.server.processes import ProcessCluster, http_get
 from oarlock.server.settings import load_settings
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, comes_true
 from tests.test_docs import ROOT, blocks
 
 DEPLOY = ROOT / "deploy"
@@ -225,8 +225,11 @@ def test_compose_accepts_the_file(name: str) -> None:
 @pytest.mark.processes
 async def test_alerts_and_dashboard_use_metrics_that_members_have(tmp_path: Path) -> None:
     used = metrics_in(queries(for_ready_members=False))
-    async with ProcessCluster(tmp_path, size=3, flags=("--unsafe-no-fsync",)) as cluster:
-        pages = [(await http_get(member.client_port, "/metrics"))[1].decode() for member in cluster.members]
-    missing = [name for name in sorted(used) if not any(f"\n{name}" in page for page in pages)]
     assert len(used) > 15
-    assert not missing
+
+    async def have_all() -> None:
+        pages = [(await http_get(member.client_port, "/metrics"))[1].decode() for member in cluster.members]
+        assert not [name for name in sorted(used) if not any(f"\n{name}" in page for page in pages)]
+
+    async with ProcessCluster(tmp_path, size=3, flags=("--unsafe-no-fsync",)) as cluster:
+        await comes_true(have_all)  # Only a leader has the followers' lag, and a round trip needs a ping.

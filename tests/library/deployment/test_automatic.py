@@ -15,7 +15,7 @@ from oarlock.library.member import snapshot_timing
 from oarlock.machine.built_in.tenure import AUTOMATIC
 from tests.library.deployment import test_deployment
 from tests.library.deployment.test_long_logs import crash
-from tests.polling import until
+from tests.polling import comes_true, until, until_started
 
 pytestmark = pytest.mark.slow
 shops = test_deployment.shops
@@ -111,7 +111,11 @@ async def test_an_edit_takes_effect_on_all_members_at_once(shops) -> None:
     await shops.deploy("b", bank(fee=1), build=None)
     assert [await deposit(shops[name]) for name in "abc"] == [399, 498, 597]
     await shops["a"].wait_for_leader()
-    await until(lambda: shops["a"].machine.balance == 597)
+
+    async def has_the_state() -> None:
+        assert shops["a"].machine.balance == 597
+
+    await comes_true(has_the_state, oarlock.Busy)  # It forwards its calls until it has loaded the snapshot.
 
 
 def bank_with_holds(fee: int) -> Any:
@@ -174,6 +178,7 @@ async def test_builds_are_given_up_and_adopted_again(shops) -> None:
 @pytest.mark.parametrize("names", ["a", "abc"])
 async def test_a_corrected_command_runs_the_entry_that_no_member_has_executed(shops, names) -> None:
     await shops.start(names, bank(), build=None)
+    await until_started(shops.values())  # The next entry has to be the deposit.
     runtimes = [each._access.started() for each in shops.values()]
     await asyncio.gather(*(each.snapshot() for each in shops.values()))
     unpauses = [each.pause_applying() for each in runtimes]

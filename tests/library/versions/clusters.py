@@ -72,7 +72,9 @@ class Cluster:
             with urllib.request.urlopen(
                 f"http://{HOST}:{self.monitor[name]}/status", timeout=PATIENCE
             ) as page:
-                return json.load(page)
+                status = json.load(page)
+            assert status.get("machine"), f"{name} is still starting"  # The monitoring port opens first.
+            return status
 
         return await comes_true(lambda: asyncio.to_thread(fetch), OSError)
 
@@ -115,6 +117,13 @@ class Cluster:
             return await self.levels(names) == {level}
 
         await eventually(is_reached)
+
+    async def until_connected(self, name):
+        async def has_all_peers():
+            connections = [each.get("connection") or {} for each in (await self.status(name))["peers"]]
+            return sum(each.get("connected", False) for each in connections) == len(MEMBERS) - 1
+
+        await eventually(has_all_peers)
 
     async def close(self):
         for process in self.running.values():

@@ -122,6 +122,7 @@ async def test_commands_fail_until_a_quorum_has_the_level_and_then_the_older_min
         before = await fill(cluster, environment_of(RELEASE_0_7, tmp_path_factory))
         await cluster.stop("a")
         await cluster.start("a", NEW)
+        await cluster.until_connected("a")  # The error only names the members that it has heard from.
         url = f"http://{HOST}:{cluster.serve['a']}"
         async with oarlock.connect(Depot, url, request_timeout=PATIENCE) as client:
             ways_up = r"before Oarlock 0\.8: b, c\. Either .* Oarlock 0\.10 first, .* or stop them all"
