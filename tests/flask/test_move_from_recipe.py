@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -66,13 +67,17 @@ def moved(notes: str) -> str:
     return notes + "\n    def create_app(self):\n        return create_app()\n"
 
 
+@pytest.fixture
+def cluster() -> Iterator[str]:
+    """The port stays reserved, or another test could take it between two runs of the member."""
+    with closing(PortReservation()) as ports:
+        yield f"a=http://{HOST}:{ports.take()}"
+
+
 @pytest.mark.parametrize(("has_builds", "end"), [(True, "stop"), (False, "crash")])
 def test_the_data_of_the_recipe_opens_and_its_upgrade_is_recognized(
-    has_builds: bool, end: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+    has_builds: bool, end: str, cluster: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    with closing(PortReservation()) as ports:
-        cluster = f"a=http://{HOST}:{ports.take()}"
-
     def python(program: str, *arguments: str, **environment: str) -> str:
         command = [sys.executable, "-c", program, *arguments]
         options = {"cwd": tmp_path, "env": os.environ | environment, "timeout": 4 * PATIENCE}

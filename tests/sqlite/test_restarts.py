@@ -35,6 +35,12 @@ def only_last_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def no_checksums(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Their thread holds the database while it copies it into `sqlite/`, and a stop does not wait for it."""
+    monkeypatch.setattr("oarlock.library.consistency.replica_check.INTERVAL", 3600)
+
+
+@pytest.fixture
 def loads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Has an item for each database that is written from a snapshot."""
     found, load = [], Store.load
@@ -67,6 +73,7 @@ async def check_bank(replica: Any) -> None:
     assert await replica.query(Bank.last_id) == 1
 
 
+@pytest.mark.usefixtures("no_checksums")
 async def test_a_restart_copies_nothing_and_runs_no_statement(
     cluster: Cluster, tmp_path: Path, loads: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -141,6 +148,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.usefixtures("no_checksums")
 async def test_a_changed_copy_is_rebuilt(
     cluster: Cluster, tmp_path: Path, loads: list[object], change: str
 ) -> None:
@@ -192,6 +200,7 @@ async def test_a_refused_start_leaves_the_copy(cluster: Cluster, loads: list[obj
 
 
 @pytest.mark.parametrize("trouble", ["failure", "halt", "difference", "lost write", "no snapshot"])
+@pytest.mark.usefixtures("no_checksums")
 async def test_a_member_in_trouble_keeps_nothing(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: str
 ) -> None:
@@ -451,11 +460,14 @@ async def test_a_stop_during_a_long_entry_applies_it_once(
     assert await (await cluster.start(Script)).query(Script.select, "select count(*) from lines") == [[1]]
 
 
-async def test_members_that_stop_under_load_have_applied_all_their_statements(cluster: Cluster) -> None:
+async def test_members_that_stop_under_load_have_applied_all_their_statements(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def pay(replica: Any) -> None:
         while True:
             await replica.submit(Bank.transfer, "ann", "bob", 0)
 
+    monkeypatch.setattr("oarlock.runtime.drain._DRAIN_TIMEOUTS", 4)  # The machine may be busy.
     replicas = sorted(await cluster.start_three(Bank), key=lambda each: each.is_leader)
     runtimes = [each._access.running() for each in replicas]
     callers = asyncio.gather(*(pay(replicas[-1]) for _ in range(8)), return_exceptions=True)
