@@ -108,7 +108,10 @@ async def test_a_member_with_an_old_copy_of_its_data_returns(cluster: ProcessClu
     await put(cluster, "k2", "k3")
 
     async def has_acknowledged() -> None:
-        """The copy is only stale if a peer has seen more of the member. A leader is in a later term."""
+        """The copy only counts as stale if a peer knows that the victim has had a later entry or term.
+
+        If the victim leads, its peers know its later term.
+        """
         leader = await leader_of(cluster.members)
         if leader is not victim:
             status = await status_of(leader)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 from collections.abc import Iterator
 
 import pytest
@@ -53,10 +52,9 @@ def test_it_answers_every_request_and_reports_percentiles(
 
 
 def test_the_report_for_people_names_what_was_measured(oarlock: Oarlock, member: ProcessCluster) -> None:
-    code, out, err = oarlock("bench", "put", "--duration", "300ms", "--endpoints", member.endpoints[0])
-    counts = dict(re.findall(r"(answered|failed) +([0-9,]+)", out))
-    # A busy member may answer nothing in so short a time, which counts as a failure.
-    assert (code, counts["failed"]) == (1 if counts["answered"] == "0" else 0, "0"), err
+    # A run that gets no answer fails, so the duration has to allow for a busy member.
+    code, out, _ = oarlock("bench", "put", "--duration", "3s", "--endpoints", member.endpoints[0])
+    assert code == 0
     assert "put: 100 clients on 10 connections" in out
     for word in ("answered", "per second", "p99.9", "load generator"):
         assert word in out
