@@ -7,10 +7,11 @@ import asyncio
 import ctypes
 import errno
 import os
+import sqlite3
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -27,7 +28,9 @@ from oarlock.raft.types import Configuration, Entry, Snapshot
 from oarlock.server.processes import PortReservation
 from oarlock.sqlite.capture import DatabaseCapture
 from oarlock.sqlite.connection import connect
-from oarlock.sqlite.working_copy import WorkingCopy
+from oarlock.sqlite.kept_copy import MARKER
+from oarlock.sqlite.store import Store
+from oarlock.sqlite.working_copy import DATABASE, WorkingCopy
 from oarlock.storage import DataDir, DiskSnapshots, DiskSpace, DiskStorage, RealFiles
 from oarlock.storage.archive import Archive, archived_files
 from oarlock.storage.segment import segment_number
@@ -320,3 +323,109 @@ def test_a_copy_leaves_wal_mode_without_a_journal_file(tmp_path: Path) -> None:
     with closing(WorkingCopy(tmp_path, lambda _: None, has_member=False)) as source:
         DatabaseCapture(source).copy_to(tmp_path / "copy.db")
     assert (tmp_path / "copy.db").read_bytes()[18:20] == b"\1\1"
+
+
+@pytest.fixture
+def database(tmp_path: Path) -> Path:
+    with closing(connect(tmp_path / "copy.db")) as connection:
+        connection.executescript(f"pragma journal_mode = wal; {Tables.schema}")
+    return tmp_path / "copy.db"
+
+
+@pytest.mark.parametrize("suffix", ["", "-wal", "-shm"])
+def test_a_connection_waits_until_it_can_write(database: Path, suffix: str, monkeypatch) -> None:
+    (path := Path(f"{database}{suffix}")).touch()
+    with ExitStack() as scanner:
+        scanner.enter_context(held(path))
+        replace_sleep(monkeypatch, lambda _: scanner.close())
+        connection = connect(database)
+    with closing(connection):
+        connection.execute("insert into items values (1)")
+    assert os.listdir(database.parent) == [database.name]
+
+
+async def test_a_further_connection_never_has_to_wait(tmp_path: Path) -> None:
+    """Captures and slow queries connect on the event loop."""
+    with closing(WorkingCopy(tmp_path, lambda _: None, has_member=False)) as copy:
+        for suffix in ("", "-wal", "-shm"):
+            with pytest.raises(PermissionError):
+                hold(Path(f"{copy.path}{suffix}"), SHARE_READ | SHARE_DELETE)
+        connect(copy.path).close()
+
+
+def test_a_read_only_database_can_be_read_and_gets_no_other_files(database: Path, monkeypatch) -> None:
+    with closing(connect(database)) as connection:
+        connection.execute("pragma journal_mode = memory")
+    database.chmod(0o400)
+
+    def deny(path: Path, flags: int) -> int:
+        """Under Wine, root could still write to the file."""
+        raise ctypes.WinError(5)
+
+    for open_descriptor in (windows_files.open_descriptor, deny):
+        monkeypatch.setattr(windows_files, "open_descriptor", open_descriptor)
+        with closing(connect(database)) as connection:
+            assert connection.execute("select * from items").fetchall() == []
+            assert os.listdir(database.parent) == [database.name]
+
+
+@pytest.fixture
+def eager_scanner(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Holds each working copy, if it can, from just before its first connection until the end of the test."""
+
+    def hold_and_connect(path: Path) -> sqlite3.Connection:
+        with suppress(PermissionError):
+            scanner.enter_context(held(path, SHARE_READ | SHARE_DELETE))
+        return connect(path)
+
+    with ExitStack() as scanner:
+        monkeypatch.setattr("oarlock.sqlite.connection.connect", hold_and_connect)
+        yield
+
+
+@pytest.mark.usefixtures("eager_scanner")
+async def test_nobody_can_hold_a_loaded_or_rebuilt_database(database: Path) -> None:
+    with closing(Store("Tables", Tables.schema)) as store:
+        store.open(database.parent, is_new=True)
+        store.replace(loaded := store.load([files.read_bytes(database)]))
+        store.replace(store.rebuilt(loaded))
+        assert store.copy is not loaded
+        store.copy.transact(store.copy.execute, ("insert into items values (1)", ()))
+
+
+@pytest.mark.usefixtures("eager_scanner")
+@pytest.mark.parametrize("is_kept", [True, False], ids=["kept", "from_snapshot"])
+async def test_nobody_can_hold_the_database_of_a_start(tmp_path: Path, is_kept: bool, caplog) -> None:
+    caplog.set_level("INFO", "oarlock.sqlite")
+    assert await add(tmp_path) == 1
+    if not is_kept:
+        newest(tmp_path, f"sqlite/*/{MARKER}").unlink()
+    assert await add(tmp_path) == 2
+    assert ("continuing with the database" in caplog.text) == is_kept
+
+
+@pytest.mark.parametrize("is_released", [True, False], ids=["for_a_moment", "for_ever"])
+async def test_a_member_restarts_while_its_database_is_held(
+    tmp_path: Path, is_released: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "oarlock.sqlite")
+    assert await add(tmp_path) == 1
+    kept = newest(tmp_path, f"sqlite/*/{MARKER}").with_name(DATABASE)
+    open_descriptor = windows_files.open_descriptor
+
+    def open_or_release(path: Path, flags: int) -> int:
+        try:
+            return open_descriptor(path, flags)
+        except PermissionError:
+            if path == kept:
+                scanner.close()
+            raise
+
+    if is_released:
+        monkeypatch.setattr(windows_files, "open_descriptor", open_or_release)
+    else:
+        monkeypatch.setattr(files, "HELD_SECONDS", 0.2)
+    with ExitStack() as scanner:
+        scanner.enter_context(held(kept, SHARE_READ | SHARE_DELETE))
+        assert await add(tmp_path) == 2
+    assert ("continuing with the database" if is_released else "virus scanner") in caplog.text

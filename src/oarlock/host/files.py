@@ -15,7 +15,7 @@ import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from pathlib import Path
 from typing import BinaryIO, Literal
@@ -143,6 +143,26 @@ def kept_renamable(path: Path) -> Iterator[None]:
         with _windows.kept_renamable(path):
             yield
     else:
+        yield
+
+
+@contextmanager
+def kept_writable(*paths: Path, create: bool = False) -> Iterator[None]:
+    """Keep other programs from holding files in a way that prevents writes, even after a rename.
+
+    This raises only `FileHeld`. A file that is missing or read-only is left to the block. Other systems open
+    and create nothing, because closing a descriptor would drop SQLite's locks on its file there.
+    """
+    with ExitStack() as opened:
+        if sys.platform == "win32":
+            flags = os.O_RDWR | os.O_CREAT if create else os.O_RDWR
+            for path in paths:
+                try:
+                    opened.callback(os.close, open_descriptor(path, flags))
+                except FileHeld:
+                    raise
+                except OSError:
+                    continue
         yield
 
 

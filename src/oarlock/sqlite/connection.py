@@ -18,6 +18,7 @@ from typing import Any, NoReturn, Self
 from weakref import ref
 
 from oarlock.errors import DiskFailure, UsageError
+from oarlock.host.files import kept_writable
 from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.encoding.rows import row_class
 from oarlock.sqlite.rules import Rules
@@ -75,25 +76,35 @@ scanner has it open, and the next connection would then roll the transaction bac
 
 
 def connect(path: Path) -> sqlite3.Connection:
-    """Open a database that SQLite never syncs, with the same settings on every build of SQLite."""
-    connection = sqlite3.connect(
-        path, isolation_level=None, check_same_thread=False, cached_statements=CACHED_STATEMENTS
-    )
-    try:
-        connection.executescript(f"""
-            pragma synchronous = off;
-            pragma mmap_size = 0;
-            pragma secure_delete = on;
-            pragma trusted_schema = on;
-            pragma recursive_triggers = off;
-            pragma temp_store = {"file" if _has_temporary_directory() else "memory"};
-        """)
-        if sys.platform == "win32" and connection.execute("pragma journal_mode").fetchall() == [("delete",)]:
-            connection.execute(f"pragma journal_mode = {MODE_WITHOUT_WAL}").fetchall()
-    except BaseException:
-        connection.close()
-        raise
+    """Open a database that SQLite never syncs, with the same settings on every build of SQLite.
+
+    Raises `FileHeld` if another program prevents writes. It cannot while a connection has the files open.
+    """
+    # On Windows, SQLite would silently open a held file read-only. It opens the WAL's files at its first
+    # read, which the pragmas cause. If it has to create a file, nobody can get there before it.
+    with kept_writable(path, Path(f"{path}-wal"), Path(f"{path}-shm")):
+        connection = sqlite3.connect(
+            path, isolation_level=None, check_same_thread=False, cached_statements=CACHED_STATEMENTS
+        )
+        try:
+            _configure(connection)
+        except BaseException:
+            connection.close()
+            raise
     return connection
+
+
+def _configure(connection: sqlite3.Connection) -> None:
+    connection.executescript(f"""
+        pragma synchronous = off;
+        pragma mmap_size = 0;
+        pragma secure_delete = on;
+        pragma trusted_schema = on;
+        pragma recursive_triggers = off;
+        pragma temp_store = {"file" if _has_temporary_directory() else "memory"};
+    """)
+    if sys.platform == "win32" and connection.execute("pragma journal_mode").fetchall() == [("delete",)]:
+        connection.execute(f"pragma journal_mode = {MODE_WITHOUT_WAL}").fetchall()
 
 
 def _has_temporary_directory() -> bool:

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from oarlock.errors import DiskFailure, UsageError
-from oarlock.host.files import discard_tree, replace
+from oarlock.host.files import discard_tree, kept_writable, replace
 from oarlock.machine.backends.base import Pin
 from oarlock.sqlite.commands import RunningCommand, this_thread
 from oarlock.sqlite.connection import ROWID_TOO_HIGH, Connection, Cursor, code_of, disk_failure
@@ -98,14 +98,16 @@ class WorkingCopy:
             self._deletion.callback(discard_tree, self.directory)
             self._opened_later = opened.enter_context(ExitStack())
             self.write_back = opened.enter_context(WriteBack())
-            if existing is None:
-                self.path.touch()
-            else:
-                replace(existing, self.path)
-            self.write_back.watch(self.path)
-            fill(self.path)
-            self.writer = writer = Writer(self.path)
-            opened.callback(writer.close)
+            # The event loop could not wait for a held file, so it stays open until the writer has it.
+            with kept_writable(existing or self.path, create=existing is None):
+                if existing is None:
+                    self.path.touch()
+                else:
+                    replace(existing, self.path)
+                self.write_back.watch(self.path)
+                fill(self.path)
+                self.writer = writer = Writer(self.path)
+                opened.callback(writer.close)
             writer.run("pragma auto_vacuum = incremental")  # An existing file without it ignores this.
             if writer.run("pragma journal_mode = wal") != [("wal",)]:
                 raise OSError("this file system does not support SQLite's WAL mode")
