@@ -250,8 +250,9 @@ def options_of(function: object) -> CommandOptions:
 def check_method(machine: object, function: Callable[..., Any]) -> None:
     """Raise `UsageError` unless the function is an unbound method of the state machine."""
     name = getattr(function, "__name__", "")
-    if type(machine).__dict__.get(name) is function:  # Every query comes this way.
-        return
+    for base in type(machine).__mro__:  # Every query comes this way.
+        if base.__dict__.get(name) is function:
+            return
     function = original_function(function)
     for base in type(machine).__mro__:
         if original_function(base.__dict__.get(name)) is function:

@@ -554,7 +554,7 @@ class Runtime:
         try:
             ready_loop = self._running()
             self.check_state()
-            if not (max_staleness > 0.0 and self._clock() - self._reads.fresh_at <= max_staleness):
+            if not (max_staleness > 0.0 and self.staleness <= max_staleness):
                 self._reads.add(on_ready, self._seconds(timeout), self._loop.time(), True, is_query)
                 return ready_loop.schedule()
         except RequestError as error:
@@ -576,6 +576,9 @@ class Runtime:
         self, timeout: float | None = None, max_staleness: float = 0.0, is_query: bool = False
     ) -> None:
         """Wait until the local state is recent enough: `read_barrier` as a coroutine."""
+        self._running()
+        if max_staleness > 0.0 and self.staleness <= max_staleness:  # This needs no future.
+            return self.check_state()
         future: asyncio.Future[None] = self._loop.create_future()
         self.read_barrier(partial(settle, future, None), timeout, max_staleness, is_query)
         try:

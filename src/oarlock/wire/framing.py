@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import enum
 import struct
+from functools import lru_cache
 
 import msgspec
 
@@ -35,11 +36,8 @@ Snapshots are sent in smaller chunks.
 
 _HEADER = struct.Struct("<IIBBHQ")
 _CHECKED = struct.Struct("<BBHQ")
-_PREFIX = struct.Struct("<II")
 FRAME_HEADER_BYTES = _HEADER.size
-invariant(_PREFIX.size + _CHECKED.size == FRAME_HEADER_BYTES, "the checked part is the header's tail")
 
-_crc32c = crc32c.value
 _extend = crc32c.extend
 
 
@@ -69,8 +67,14 @@ class Frame(msgspec.Struct, frozen=True, gc=False):
 def encode_frame(kind: FrameKind, group: int, payload: bytes, version: int = PROTOCOL_VERSION) -> bytes:
     """Encode one frame. The caller keeps payloads within `FRAME_BYTES_MAX`."""
     invariant(len(payload) <= FRAME_BYTES_MAX, "a frame's payload is above the limit")
-    checked = _CHECKED.pack(version, kind, 0, group)
-    return _PREFIX.pack(len(payload), _extend(_crc32c(checked), payload)) + checked + payload
+    checksum = _extend(_header_checksum(version, kind, 0, group), payload)
+    return _HEADER.pack(len(payload), checksum, version, kind, 0, group) + payload
+
+
+@lru_cache(maxsize=32)
+def _header_checksum(version: int, kind: int, reserved: int, group: int) -> int:
+    """Return the checksum of a header's tail, which is the same for most frames of a connection."""
+    return crc32c.value(_CHECKED.pack(version, kind, reserved, group))
 
 
 class FrameReader:
@@ -124,7 +128,7 @@ class FrameReader:
                 self._needed = start + length - position
                 break
             payload = bytes(data[start : start + length])  # the only copy, because frames may be large
-            if _extend(_crc32c(bytes(data[position + _PREFIX.size : start])), payload) != checksum:
+            if _extend(_header_checksum(version, kind, reserved, group), payload) != checksum:
                 raise WireError("a frame's checksum does not match: damaged in transit, or another protocol")
             if reserved:
                 raise WireError("a frame's reserved field is not zero")

@@ -78,6 +78,8 @@ class BuildTracker:
         self.any_lacks_snapshots = False
         self.on_outdated: Callable[[str], None] = lambda reason: None
         self._is_outdated = False
+        self._allowed_in: Tenure | None = None
+        """A tenure that is known to allow this member's build. Every command in a session asks."""
         self.is_manual = self.is_rehearsing = self._is_rewinding = False
         self.failed_upgrade = self.unreadable = ""
         self._held_version = self.inherited_at = 0
@@ -95,7 +97,12 @@ class BuildTracker:
     @property
     def is_in_force(self) -> bool:
         """Whether this member's build executes commands, as of its applied index."""
-        return self.tenure.allows(self.own) and not self.unreadable
+        tenure = self._adapter.extensions.tenure
+        if tenure is not self._allowed_in:
+            if not tenure.allows(self.own):
+                return False
+            self._allowed_in = tenure
+        return not self.unreadable
 
     @property
     def is_unmigrated(self) -> bool:

@@ -180,8 +180,12 @@ class Router:
     # ---- Commands
 
     def route_of(self, ticket: Ticket) -> Route:
-        tenure, is_serving = self._machine.extensions.tenure, self._roster.is_in_force
+        tenure = self._machine.extensions.tenure
         is_stamped = ticket.is_stamped = runs_application(ticket.call.name)
+        is_settled = self._settled_in is tenure and self._runtime.halted is None
+        if is_stamped and is_settled and self.direct is not None:
+            return self.direct  # Every command of a client asks, so this is a shortcut.
+        is_serving = self._roster.is_in_force
         is_barred = is_stamped and not rules.may_propose(tenure, is_serving=is_serving)
         stamp = tenure.stamp if is_stamped else 0
         if not ticket.forwards:

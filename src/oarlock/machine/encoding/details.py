@@ -19,6 +19,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
+from msgspec.structs import replace
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.encoding.atoms import ATOMS
@@ -285,7 +286,7 @@ def with_details(
     return _apply(decoded, details, _Pass({} if shared is None else shared, trusted, as_0_3, as_annotated))
 
 
-class _Pass(NamedTuple):
+class _Pass(msgspec.Struct, frozen=True):
     """One call of `with_details`."""
 
     shared: dict[int, Any]
@@ -345,7 +346,7 @@ def _apply_to_object(value: Any, details: Details, how: _Pass) -> Any:
     known = attributes(value) if inner else {}
     enums = enums_by_field(cls) if inner and how.trusted else {}
     new = {
-        name: _apply(known[name], inner[name], how._replace(enums=enums[name]) if enums.get(name) else how)
+        name: _apply(known[name], inner[name], replace(how, enums=enums[name]) if enums.get(name) else how)
         for name in known
         if name in inner
     }

@@ -43,14 +43,13 @@ from oarlock.machine.encoding.type_tree import Kind, Tree
 _LOSSLESS = (NoneType, bool, int, str, bytes, UUID, date, timedelta)
 _UNTYPED_DEPTH_MAX = 12
 """Deeper values are compared. This also ends the pass over a value that contains itself."""
-_MINUTE = timedelta(minutes=1)
 _own = attrgetter("__dict__")
 
 encode_exact = msgspec.msgpack.Encoder(enc_hook=dump_exact).encode
 """Like `encode_value`, for an exact value."""
 
 
-class Proof:
+class Proof(msgspec.Struct, eq=False):
     """What the pass has found out about an exact value.
 
     Attributes:
@@ -61,10 +60,9 @@ class Proof:
     """
 
     details: Details | None = None
-    has_offsets = has_integers_as_floats = False
-
-    def __init__(self) -> None:
-        self.objects: list[Any] = []
+    objects: list[Any] = []
+    has_offsets: bool = False
+    has_integers_as_floats: bool = False
 
 
 class _Unproven(Exception):
@@ -251,7 +249,9 @@ def _check_datetime_as_text(value: Any, proof: Proof) -> Details | None:
     if (zone := value.tzinfo) is None or zone is UTC:
         return None
     is_fixed = type(zone) is timezone or type(zone).__module__ == "pydantic_core._pydantic_core"
-    if not (is_fixed or _is_installed(zone)) or (offset := value.utcoffset()) is None or offset % _MINUTE:
+    if not (is_fixed or _is_installed(zone)) or (offset := value.utcoffset()) is None:
+        raise _Unproven
+    if offset.seconds % 60 or offset.microseconds:
         raise _Unproven
     if is_fixed:
         return None
@@ -445,13 +445,11 @@ def _typed_dict(rules: dict[str, _Rule], required: set[str]) -> _Rule:
 
 def _object(tree: Tree, rules: dict[str, _Rule]) -> _Rule:
     cls, names, is_model = tree.cls, tree.record.names, tree.is_model
-    fields, has_dict = (
-        [(name, rule.classes, rule.check) for name, rule in rules.items()],
-        bool(cls.__dictoffset__),
-    )
+    fields = [(name, rule.classes, rule.check) for name, rule in rules.items()]
+    count, has_dict = len(fields), bool(cls.__dictoffset__)
 
     def check(value: Any, proof: Proof) -> Details | None:
-        if type(value) is not cls or (has_dict and len(own := value.__dict__) != len(fields)):
+        if type(value) is not cls or (has_dict and len(own := value.__dict__) != count):
             raise _Unproven
         proof.objects.append(value)
         inner: dict[str | int, Details] = {}
@@ -466,7 +464,7 @@ def _object(tree: Tree, rules: dict[str, _Rule]) -> _Rule:
         _check_class(cls, values)
         records = list(values)
         rows = list(map(_own, records)) if has_dict else records
-        if has_dict and set(map(len, rows)) != {len(fields)}:
+        if has_dict and set(map(len, rows)) != {count}:
             raise _Unproven
         proof.objects += records
         inner = _check_fields(rules, itemgetter if has_dict else attrgetter, rows, proof)

@@ -498,8 +498,10 @@ def spec_of(
     Args:
         current: Whether the signature has to describe all subclasses that are loaded now.
     """
-    kind = getattr(machine, "__orig_class__", type(machine)) if isinstance(machine, GenericMachine) else None
-    if isinstance(machine, Transactional):  # A mixin may share the method with a class of objects.
+    # `isinstance` would ask the object for its class, which is slow if a client has hidden its state.
+    cls = type(machine)
+    kind = getattr(machine, "__orig_class__", cls) if issubclass(cls, GenericMachine) else None
+    if issubclass(cls, Transactional):  # A mixin may share the method with a class of objects.
         kind = Transactional
     specs: dict[object, MethodSignature] = function.__dict__.setdefault(_SPECS, {})
     if kind not in specs or (current and specs[kind].is_outdated):

@@ -26,14 +26,14 @@ from oarlock.machine.encoding.unordered_checksum import Defaults
 from oarlock.machine.evolution.placement import fits
 from oarlock.machine.values.gate import Passed
 
-_KEPT_MAX, _KEPT_BYTES_MAX = 32, 2048
+_KEPT_MAX, _KEPT_BYTES_MAX = 128, 2048
 """The number of calls whose arguments wait to be applied, and the size of each.
 
 Python collects garbage whenever 2,000 more objects exist than before. More waiting copies would cause
 collections even if the state does not grow, and those cost more than validating the arguments again.
 """
 _LAST_FIELDS = 0, False, True
-_TAIL = encode_value(_LAST_FIELDS)[1:]
+TAIL = encode_value(_LAST_FIELDS)[1:]
 _DETAILS: Any = list[Details | None] | None
 _decode_details = msgpack_decoder(_DETAILS).decode
 
@@ -47,6 +47,7 @@ class ModelCalls:
         self._described = 0, 0, 0, defaults, shape
         self._middle = encode_value(self._described)[1:]
         self._kept: dict[bytes, list[Any]] = {}
+        """The arguments by their call, without the header and the tail, which a stamp changes."""
         self._room = 0
         """How many more calls may be kept. Only `decode` makes room, so a mere client keeps nothing."""
 
@@ -68,19 +69,24 @@ class ModelCalls:
             if len(self._kept) >= _KEPT_MAX:  # Some calls are never applied, or in another form.
                 self._kept.clear()
             self._room -= 1
-            self._kept[data] = arguments
+            self._kept[data[1 : -len(TAIL)]] = arguments
 
-    def decode(self, data: bytes, start: int) -> list[Any] | None:
-        """Return the arguments that begin at an offset, or None. Raises for what is no valid call."""
-        self._room = _KEPT_MAX
-        if self._kept and (kept := self._kept.pop(data, None)) is not None:
+    def decode(self, data: bytes, start: int, tail: bytes = TAIL) -> list[Any] | None:
+        """Return the arguments that begin at an offset, or None. Raises for what is no valid call.
+
+        Args:
+            tail: What has to follow the details: `TAIL`, and perhaps a stamp.
+        """
+        self._room, last = _KEPT_MAX, -len(tail)
+        if not data.endswith(tail):
+            return None
+        if self._kept and (kept := self._kept.pop(data[1:last], None)) is not None:
             return kept
         # If the middle is found in a wrong place, the bytes before it or after it do not decode.
-        end = data.rfind(self._middle)
-        if end < 0 or not data.endswith(_TAIL):
+        if (end := data.rfind(self._middle, start, last)) < 0:
             return None
         arguments = list(self._decode_arguments(data[start:end]))
-        for place, details in enumerate(_decode_details(data[end + len(self._middle) : -len(_TAIL)]) or ()):
+        for place, details in enumerate(_decode_details(data[end + len(self._middle) : last]) or ()):
             if details is not None:
                 if (details.inner or details.order) and not fits(details, arguments[place]):
                     return None

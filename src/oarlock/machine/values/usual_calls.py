@@ -20,11 +20,10 @@ from typing import Any, NamedTuple
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.encoding.pydantic_models import encode_value, from_fields
 from oarlock.machine.levels import Since
-from oarlock.machine.values.model_calls import ModelCalls
+from oarlock.machine.values.model_calls import TAIL, ModelCalls
 
 type _Known[T] = tuple[T, slice, bytes, Callable[[bytes], tuple[Any, ...]], ModelCalls | None]
 """A form's target, where its arguments are, the bytes after them, and the two ways to decode them."""
-type _Decode[T] = Callable[[bytes, int], tuple[T, Sequence[Any]] | None]
 
 _NAME_BYTES_MAX, _ARGUMENTS_MAX = 31, 15
 """Up to these sizes, MessagePack gives a string and an array a header of one byte."""
@@ -110,41 +109,33 @@ class UsualCalls[T]:
         """Return the same calls with a stamp."""
         calls = self._stamped
         if calls is None or calls.stamp != stamp:
-            calls = self._stamped = StampedCalls(stamp, self._by_head, self.decode)
+            calls = self._stamped = StampedCalls(stamp, self._by_head)
         return calls
 
 
 class StampedCalls[T]:
     """The usual calls with one stamp. Forms with different numbers of fields then share a head."""
 
-    def __init__(self, stamp: int, forms: dict[bytes, _Known[T]], decode: _Decode[T]) -> None:
-        self.stamp, self._decode_unstamped = stamp, decode
-        self._plain: dict[bytes, list[_Known[T]]] = {}
-        self._with_models: dict[bytes, list[tuple[bytes, bytes]]] = {}
-        """For each form, its own header and what the stamp adds."""
+    def __init__(self, stamp: int, forms: dict[bytes, _Known[T]]) -> None:
+        self.stamp = stamp
+        self._by_head: dict[bytes, list[_Known[T]]] = {}
         for head, (target, middle, tail, decode_arguments, models) in forms.items():
-            if (ending := _endings(stamp).get(header := head[:1])) is None:
-                continue
-            key, end = _STAMPED + head[1:], tail + ending
-            if models is None:
-                known = target, slice(middle.start, -len(end)), end, decode_arguments, None
-                self._plain.setdefault(key, []).append(known)
-            else:
-                self._with_models.setdefault(key, []).append((header, ending))
+            if (ending := _endings(stamp).get(head[:1])) is not None:
+                end = (tail if models is None else TAIL) + ending
+                known = target, slice(middle.start, -len(end)), end, decode_arguments, models
+                self._by_head.setdefault(_STAMPED + head[1:], []).append(known)
 
     def decode(self, data: bytes, level: int) -> tuple[T, Sequence[Any]] | None:
         """Like `UsualCalls.decode`, for a call that has to have the stamp."""
         try:
-            head = data[: data[1] - _HEAD_OFFSET]
-            for target, middle, tail, decode_arguments, _ in self._plain.get(head, ()):
-                if data.endswith(tail):
+            forms = self._by_head.get(data[: data[1] - _HEAD_OFFSET], ())
+            for target, middle, tail, decode_arguments, models in forms:
+                if not data.endswith(tail):
+                    continue
+                if models is None:
                     return target, decode_arguments(data[middle])
+                arguments = models.decode(data, middle.start, tail) if level >= Since.EXACT_DETAILS else None
+                return None if arguments is None else (target, arguments)
         except Exception:  # See `UsualCalls.decode`.
             return None
-        for header, ending in self._with_models.get(head, ()):
-            # If the ending only seems to match, what remains does not decode.
-            if data.endswith(ending) and (
-                usual := self._decode_unstamped(header + data[1 : -len(ending)], level)
-            ):
-                return usual
         return None
