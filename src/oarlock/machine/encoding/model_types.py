@@ -14,6 +14,7 @@ from uuid import UUID
 
 import msgspec
 
+from oarlock.machine.encoding.pydantic_models import overrides
 from oarlock.machine.encoding.records import Record, Style
 from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
 
@@ -134,8 +135,7 @@ def _model(schema: dict[str, Any], definitions: dict[str, Any]) -> Tree:
     cls, body = schema["cls"], schema["schema"]
     if body["type"] != "model-fields" or not (_is_harmless(body) and _is_harmless(schema.get("config", {}))):
         return _UNKNOWN
-    own_classes = [base for base in cls.__mro__[:-1] if not base.__module__.startswith("pydantic.")]
-    if any(name in vars(base) for base in own_classes for name in _METHODS):
+    if overrides(cls, _METHODS):
         return _UNKNOWN
     if cls.__private_attributes__ or body["fields"].keys() != cls.model_fields.keys():
         return _UNKNOWN

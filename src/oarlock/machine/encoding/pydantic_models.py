@@ -7,14 +7,21 @@ Pydantic is not a dependency.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from datetime import date, datetime
+from functools import lru_cache
 from typing import Any
 
 import msgspec
 
 from oarlock.machine.encoding.non_finite import is_spelling, spelled
-from oarlock.machine.encoding.table_models import check_loaded, is_sqlmodel, is_table, with_typed_fields
+from oarlock.machine.encoding.table_models import (
+    check_loaded,
+    is_sqlmodel,
+    is_table,
+    may_have_tables,
+    with_typed_fields,
+)
 
 
 class Incomplete(Exception):
@@ -24,6 +31,18 @@ class Incomplete(Exception):
 def is_model(kind: Any) -> bool:
     """Whether `kind` is a Pydantic model class."""
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
+
+
+def overrides(model: Any, names: Collection[str]) -> bool:
+    """Whether a model has its own version of one of Pydantic's methods."""
+    own_classes = [base for base in model.__mro__[:-1] if not base.__module__.startswith("pydantic.")]
+    return any(name in vars(base) for base in own_classes for name in names)
+
+
+@lru_cache(4096)
+def _is_ordinary(model: Any) -> bool:
+    """Whether the hooks can skip a model's methods, which take as long as pydantic-core for a small one."""
+    return not (overrides(model, ("model_dump", "model_validate_json")) or may_have_tables(model))
 
 
 def is_serialized(model: Any, name: str) -> bool:
@@ -45,9 +64,13 @@ def fields_of(value: Any) -> Any:
             f"{type(value).__name__} cannot be stored: use plain data, a dataclass, a msgspec.Struct or a "
             "Pydantic model"
         )
-    check_loaded(value)
+    if _is_ordinary(type(value)):
+        dump = value.__pydantic_serializer__.to_python
+    else:
+        check_loaded(value)
+        dump = type(value).model_dump
     try:  # A value of an unexpected class needs no warning, because it is compared with its copy.
-        fields = value.model_dump(mode="json", by_alias=False, round_trip=True, warnings=False)
+        fields = dump(value, mode="json", by_alias=False, round_trip=True, warnings=False)
     except UnicodeDecodeError as error:
         raise ValueError(
             f"{type(value).__name__} has bytes that are not UTF-8: set ser_json_bytes and val_json_bytes to "
@@ -68,8 +91,10 @@ def from_fields(kind: Any, value: Any) -> Any:
         return value
     # Go through JSON: strict models accept dates and decimals as strings only in JSON mode.
     try:
-        model = kind.model_validate_json(msgspec.json.encode(value), by_alias=False, by_name=True)
-        return with_typed_fields(model)
+        text = msgspec.json.encode(value)
+        if _is_ordinary(kind):
+            return kind.__pydantic_validator__.validate_json(text, by_alias=False, by_name=True)
+        return with_typed_fields(kind.model_validate_json(text, by_alias=False, by_name=True))
     except TypeError:
         _check_release(kind)
         raise

@@ -81,7 +81,7 @@ def _adapters(cls: Any) -> dict[str, Any]:
 def tables_in(value: Any) -> Iterator[Any]:
     """Find the rows in a model, a list, a tuple or a dictionary."""
     cls: Any = type(value)
-    if _may_have_tables(cls):
+    if may_have_tables(cls):
         if is_table(cls):
             yield value
         else:
@@ -92,7 +92,8 @@ def tables_in(value: Any) -> Iterator[Any]:
 
 
 @lru_cache(_CACHED)
-def _may_have_tables(cls: Any) -> bool:
+def may_have_tables(cls: Any) -> bool:
+    """Whether a class is a SQLModel, or has one among the annotations of its fields."""
     left, seen = [cls], set()
     while left:
         left += get_args(each := left.pop())
