@@ -469,6 +469,17 @@ class TestStaleness:
             await asyncio.sleep(0.2)
             assert [type(answer) for answer in answers[1:]] == [RequestTimeout] * 2
 
+    async def test_a_recent_confirmation_is_no_use_to_a_member_that_is_paused_or_stopped(self) -> None:
+        async with Cluster() as cluster:
+            runtime = (await cluster.follower()).runtime
+            await runtime.barrier()
+            await runtime.barrier(max_staleness=60)
+            runtime.pause("a test runs", 30)
+            with pytest.raises(Busy, match="a test runs"):
+                await runtime.barrier(max_staleness=60)
+        with pytest.raises(Stopped):
+            await runtime.barrier(max_staleness=60)
+
     async def test_the_age_of_a_confirmation_counts_from_its_request(self) -> None:
         async with Cluster() as cluster:
             follower = await cluster.follower()

@@ -1,6 +1,7 @@
 """The tables of SQLModel are good arguments and results."""
 
 import enum
+import json
 import random
 from collections import defaultdict
 from dataclasses import dataclass
@@ -11,11 +12,12 @@ from unittest.mock import Mock
 from uuid import UUID, uuid4
 
 import pytest
-from pydantic import RootModel
+from pydantic import BaseModel, RootModel, model_validator
 from sqlmodel import JSON, Field, Relationship, Session, SQLModel, select
 
 import oarlock
 from oarlock import UsageError
+from oarlock.machine.encoding.pydantic_models import from_fields
 from oarlock.machine.encoding.type_tree import tree_of
 from oarlock.machine.values import conversions
 from oarlock.machine.values.results import Results
@@ -233,3 +235,16 @@ def test_an_unvalidated_date_from_a_web_request_arrives_as_a_date(club: Leader) 
 @pytest.mark.parametrize("model", [Person, Rower])
 def test_a_storm_can_draw_models(model: Any) -> None:
     assert type(values_of(model)(random.Random(1)).born) is date
+
+
+def test_a_row_gets_its_types_in_a_subclass_that_a_validator_chooses() -> None:
+    class Event(BaseModel):
+        @model_validator(mode="wrap")
+        @classmethod
+        def choose(cls, data: Any, handler: Any) -> Any:
+            return Joined.model_validate_json(json.dumps(data)) if cls is Event else handler(data)
+
+    class Joined(Event):
+        rower: Rower
+
+    assert from_fields(Event, {"rower": {"born": BORN.isoformat()}}).rower.born == BORN

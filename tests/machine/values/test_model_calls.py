@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 import oarlock
 from oarlock.machine.levels import LEVEL
 from oarlock.machine.values.calls import MethodSignature, decode_call, encode_in_session
-from oarlock.machine.values.usual_calls import UsualCalls
+from oarlock.machine.values.usual_calls import UsualCalls, with_stamp
 
 
 class Line(pydantic.BaseModel):
@@ -60,6 +60,18 @@ def test_each_application_gets_a_copy_of_its_own(order: Order, call: bytes) -> N
     (_, first), (_, second) = USUAL.decode(call, LEVEL), USUAL.decode(call, LEVEL)
     assert described(first) == described(second) == described([1.0, order])
     assert len({id(first[1].lines), id(second[1].lines), id(order.lines)}) == 3
+
+
+@pytest.mark.parametrize("stamp", [1, 300])
+@pytest.mark.parametrize("order", ORDERS, ids=range(len(ORDERS)))
+def test_a_stamped_call_has_its_details_and_only_counts_in_its_tenure(order: Order, stamp: int) -> None:
+    call, decode = SPEC.encode("", (1, order), {}), USUAL.stamped(stamp).decode
+    for void in (call, with_stamp(call, stamp + 256)):
+        assert decode(void, LEVEL) is None
+    (_, kept), (_, decoded) = (decode(with_stamp(call, stamp), LEVEL) for _ in range(2))
+    assert described(kept) == described(decoded) == described([1.0, order])
+    assert kept[1].lines is not decoded[1].lines
+    assert decode(with_stamp(encode_in_session(call, 1, 2, 1), stamp), LEVEL) is None
 
 
 def test_a_violated_constraint_is_refused_before_the_call_is_logged() -> None:

@@ -1,6 +1,6 @@
 """Serializes Pydantic models like dataclasses, as a map from field names to values.
 
-These functions are msgspec's hooks for unknown types. The hooks call only the model's own methods, so
+These functions are msgspec's hooks for unknown types. The hooks use only the model's own attributes, so
 Pydantic is not a dependency.
 """
 
@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Collection
 from datetime import date, datetime
 from functools import lru_cache
+from types import MethodType
 from typing import Any
 
 import msgspec
@@ -41,8 +42,12 @@ def overrides(model: Any, names: Collection[str]) -> bool:
 
 @lru_cache(4096)
 def _is_ordinary(model: Any) -> bool:
-    """Whether the hooks can skip a model's methods, which take as long as pydantic-core for a small one."""
-    return not (overrides(model, ("model_dump", "model_validate_json")) or may_have_tables(model))
+    """Whether the hooks can skip a model's methods, which take as long as pydantic-core for a small one.
+
+    The answer is remembered, so a method that is patched after the model's first use is not called.
+    """
+    has_methods = overrides(model, ("model_dump", "model_validate_json"))
+    return hasattr(model, "__pydantic_fields__") and not (has_methods or may_have_tables(model))
 
 
 def is_serialized(model: Any, name: str) -> bool:
@@ -65,12 +70,12 @@ def fields_of(value: Any) -> Any:
             "Pydantic model"
         )
     if _is_ordinary(type(value)):
-        dump = value.__pydantic_serializer__.to_python
+        dump = MethodType(value.__pydantic_serializer__.to_python, value)
     else:
         check_loaded(value)
-        dump = type(value).model_dump
+        dump = value.model_dump
     try:  # A value of an unexpected class needs no warning, because it is compared with its copy.
-        fields = dump(value, mode="json", by_alias=False, round_trip=True, warnings=False)
+        fields = dump(mode="json", by_alias=False, round_trip=True, warnings=False)
     except UnicodeDecodeError as error:
         raise ValueError(
             f"{type(value).__name__} has bytes that are not UTF-8: set ser_json_bytes and val_json_bytes to "
@@ -92,9 +97,10 @@ def from_fields(kind: Any, value: Any) -> Any:
     # Go through JSON: strict models accept dates and decimals as strings only in JSON mode.
     try:
         text = msgspec.json.encode(value)
-        if _is_ordinary(kind):
-            return kind.__pydantic_validator__.validate_json(text, by_alias=False, by_name=True)
-        return with_typed_fields(kind.model_validate_json(text, by_alias=False, by_name=True))
+        if not _is_ordinary(kind):
+            return with_typed_fields(kind.model_validate_json(text, by_alias=False, by_name=True))
+        model = kind.__pydantic_validator__.validate_json(text, by_alias=False, by_name=True)
+        return model if type(model) is kind else with_typed_fields(model)  # A validator chose a subclass.
     except TypeError:
         _check_release(kind)
         raise
