@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from oarlock.errors import DECODE_ERRORS, WrongVersion
 from oarlock.library.long_polls import digest
 from oarlock.machine.built_in.sessions import checksum_of
+from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.details import Details
 from oarlock.machine.encoding.encoded import Encoded
 from oarlock.machine.encoding.pydantic_models import encode_value
@@ -79,10 +80,12 @@ class SchemaGuard:
         """
         try:
             call = decode_call(data)
-            ours, theirs = self._own.parameters[call.name], member.parameters[call.name]
-        except (KeyError, *DECODE_ERRORS):
-            return data  # the member says what is wrong, if anything
-        if ours == theirs:
+        except DECODE_ERRORS:
+            if was_interrupted(decode_call, data):
+                raise
+            return data  # The member says what is wrong.
+        ours, theirs = self._own.parameters.get(call.name), member.parameters.get(call.name)
+        if ours is None or theirs is None or ours == theirs:
             return data
         arguments = encode_value(call.arguments)
         for label, field in self._dropped.items() if writes else ():
