@@ -63,13 +63,14 @@ def is_serialized(model: Any, name: str) -> bool:
 
 def fields_of(value: Any) -> Any:
     """Return the fields of a model as plain data. Raises `TypeError` for any other object."""
-    if not is_model(type(value)):
-        _check_release(type(value))
+    kind: Any = type(value)
+    if not is_model(kind):
+        _check_release(kind)
         raise TypeError(
             f"{type(value).__name__} cannot be stored: use plain data, a dataclass, a msgspec.Struct or a "
             "Pydantic model"
         )
-    if _is_ordinary(type(value)):
+    if _is_ordinary(kind):
         dump = MethodType(value.__pydantic_serializer__.to_python, value)
     else:
         check_loaded(value)
