@@ -180,13 +180,21 @@ def test_a_dialog_only_affects_what_it_was_opened_for(member, aside, open_page, 
     aside(lock.__exit__, None)  # This raises if the lock was lost.
 
 
-def test_the_page_is_legible_and_says_what_it_finds(member, aside, open_page, monkeypatch):
-    aside(fail, member.client.queue("accounts", int), 0, "no such user")
+@pytest.fixture
+def contended_lock(member, aside, monkeypatch):
+    """A lock with a holder and a waiter. If it stayed held after a failure, later tests would wait for it."""
     monkeypatch.setattr("socket.gethostname", lambda: "web-7d4b9c6f5d-x2x7q")
     held, waiting = (member.client.lock("nightly-report", ttl=3600) for _ in range(2))
     aside(held.__enter__)
     waiter = threading.Thread(target=waiting.run, args=[lambda _: None], daemon=True)
     waiter.start()
+    yield
+    aside(held.__exit__, None)
+    waiter.join(PATIENCE)
+
+
+def test_the_page_is_legible_and_says_what_it_finds(member, aside, open_page, contended_lock):
+    aside(fail, member.client.queue("accounts", int), 0, "no such user")
     with visit(open_page, "--endpoints", member.url, fragment="#queue=nope") as page:
         expect(page.get_by_text('There is no queue named "nope".')).to_be_visible()
         expect(page.locator("#headline")).to_have_text("The cluster works, but 1 queue needs attention.")
@@ -203,8 +211,6 @@ def test_the_page_is_legible_and_says_what_it_finds(member, aside, open_page, mo
         page.get_by_label("Filter by name").fill(" accounts ")
         expect(page.get_by_text("No held locks match the filter.")).to_be_visible()
         expect(row(page, "Queues", "accounts")).to_be_visible()
-    aside(held.__exit__, None)
-    waiter.join(PATIENCE)
 
 
 def test_an_old_tab_advises_to_open_the_new_address(member, open_page):
