@@ -41,6 +41,12 @@ def test_a_member_that_completes_or_may_complete_the_majority_needs_the_state() 
     assert rules.needs_state(THREE, NEW, {1: NEW, 3: OLD}, [2])
 
 
+def test_a_member_that_stands_by_before_the_first_tenure_does_not_take_the_old_build_for_its_own() -> None:
+    own = replace(NEW, tenure=Tenure(), code_version=3)
+    assert rules.needs_state(THREE, own, {1: own, 2: own, 3: OLD}, [])
+    assert not rules.needs_state(THREE, own, {1: own, 2: OLD, 3: OLD}, [])
+
+
 def test_the_last_old_member_stays_until_the_new_ones_have_the_state() -> None:
     leaving = replace(OLD, leaving=(3,))
     switched = replace(leaving, tenure=Tenure(2, "B"), offer=0)

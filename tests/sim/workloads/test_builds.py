@@ -177,3 +177,10 @@ def test_a_bug_that_turns_the_automatic_build_off_is_caught(find_seed: FindSeed)
     mutation = Mutation("no_automatic_build", "", identity.default_build, "return ", 'return "" and ')
     with broken(mutation):
         find_seed(range(60), lambda seed: "two builds" in (edit(["first", "second"], seed).failure or ""))
+
+
+@pytest.mark.slow
+def test_a_broken_build_stalls_on_members_that_have_no_snapshot_of_a_tenure() -> None:
+    report = Simulation(draw(15800045)).run()
+    assert report.failure is None
+    assert "stalled deployments" in report.builds

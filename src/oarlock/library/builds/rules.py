@@ -569,8 +569,9 @@ def needs_state(
     Args:
         silent: The members that may be about to report the same build.
     """
-    if _has_older_twin(own, reports):
+    build, latest = own.identity, latest_tenure(reports)
+    # A member that stands by may still be before the first tenure, where all builds count as the same.
+    if own.tenure == latest and _has_older_twin(own, reports):
         return False  # Its upgrade waits until the deployment has reached that member.
-    build = own.identity
     completes_majority = is_quorum(configuration, [*_with_build(_staying(reports), build), *silent])
-    return completes_majority or (latest_tenure(reports).allows(build) and not is_state_trapped(reports))
+    return completes_majority or (latest.allows(build) and not is_state_trapped(reports))
