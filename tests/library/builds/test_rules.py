@@ -132,6 +132,15 @@ def test_a_healthy_member_keeps_its_turn_while_it_catches_up_after_the_snapshot(
     assert rules.needs_rehearsal(THREE, own, reports, None) is not keeps_turn
 
 
+@pytest.mark.parametrize("was_ready", [True, False])
+def test_a_healthy_member_that_stands_by_before_the_first_tenure_rehearses_first(was_ready: bool) -> None:
+    paused = TENURE.continued(is_paused=True)
+    own = replace(NEW, condition=Condition.CURRENT, tenure=paused, code_version=3, is_unmigrated=True)
+    other = replace(NEW, tenure=Tenure(), code_version=3, was_ready=was_ready)
+    reports = {1: own, 2: other, 3: replace(OLD, tenure=paused)}
+    assert rules.needs_rehearsal(THREE, own, reports, None) is not was_ready
+
+
 def test_an_upgrade_waits_for_the_members_with_an_earlier_version_that_count_as_the_same_build() -> None:
     own, old = replace(OLD, sources=7, code_version=3, is_unmigrated=True), OLD
     for reports in ({1: own, 2: old, 3: old}, {1: own, 2: own, 3: old}):

@@ -404,10 +404,15 @@ def _rehearses_first(own: Report, reports: Reports) -> bool:
     if any(each.is_rehearsing and _has_same_upgrades(each, own) for each in reports.values()):
         return False
     able = {member: each for member, each in _reliable(reports).items() if _has_turn(each, own.tenure)}
-    alike = [member for member, each in able.items() if each.identity == own.identity and each.is_unmigrated]
+    alike = [member for member, each in able.items() if each.identity == own.identity and _may_migrate(each)]
     if not own.tenure.is_paused:  # Without a pause, no snapshot is on its way to those that stand by.
         alike = [member for member in alike if able[member].condition is Condition.CURRENT]
     return bool(alike) and able[min(alike, key=lambda member: (not able[member].was_ready, member))] is own
+
+
+def _may_migrate(report: Report) -> bool:
+    """Whether a member has pending upgrades, or cannot tell, because it stands by before the first tenure."""
+    return report.is_unmigrated or (report.condition is Condition.STANDING_BY and not report.tenure.number)
 
 
 def _has_turn(report: Report, tenure: Tenure) -> bool:
