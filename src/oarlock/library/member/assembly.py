@@ -31,7 +31,7 @@ from oarlock.library.in_thread import in_thread
 from oarlock.library.member.argument_warnings import warn_about_cluster, warn_if_loopback
 from oarlock.library.member.handover import when_released
 from oarlock.library.member.listed_address import listed_host
-from oarlock.library.member.monitoring import MoreMetrics, serve_pages
+from oarlock.library.member.monitoring import Listen, MoreMetrics, serve_pages
 from oarlock.library.member.tie_breaker import pass_leadership_on
 from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine
@@ -147,8 +147,11 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         parts: AsyncExitStack,
         metrics: MoreMetrics = tuple,
         describe: Callable[[Status], Status] = lambda status: status,
-    ) -> Runtime:
+    ) -> tuple[Runtime, Listen]:
         """Recover the stored state, and start participating in the cluster.
+
+        The runtime receives and applies entries as soon as the caller waits for anything. So the caller has
+        to start its `Components` first, and only then waits for the monitoring server.
 
         Args:
             parts: Collects the cleanup callbacks.
@@ -201,7 +204,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         parts: AsyncExitStack,
         metrics: MoreMetrics,
         describe: Callable[[Status], Status],
-    ) -> Runtime:
+    ) -> tuple[Runtime, Listen]:
         origin = self.origin
         callers = Callers.of(self.address.host, authenticated=self.authenticates_peers)
         settings = NodeSettings(
@@ -254,9 +257,8 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
                     raise DataDirError(f"{error}; {advice}") from error.__cause__
                 raise
             opened.push_async_callback(node.close)
-            await pages()
             parts.push_async_exit(opened.pop_all())
-        return runtime
+        return runtime, pages
 
     async def _make_transport(
         self,

@@ -46,6 +46,7 @@ from oarlock.library.member.admin_requests import member_requests
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.member.components import Components
 from oarlock.library.member.failure_log import FailureLog
+from oarlock.library.member.monitoring import Listen
 from oarlock.library.member.outdated_state import OutdatedState
 from oarlock.library.member.reachability import Reachability
 from oarlock.library.membership import unseated
@@ -171,13 +172,13 @@ class LocalAccess(MemberAccess):
             data_dir = self._assembly.data_dir
             parts.callback(Watchdog(self._machine).close)
             try:
-                runtime = await self._open(parts)
+                runtime, listen_for_monitors = await self._open(parts)
             except DataLost:
                 if not (self._machine.applied_index and self._machine.can_snapshot):
                     raise
                 self._components.machine.tracker.note_outdated(False)
                 self._machine.reset()  # It has loaded a snapshot of the data that is now quarantined.
-                runtime = await self._open(parts)
+                runtime, listen_for_monitors = await self._open(parts)
             FailureLog(self._machine, lambda: self._components.machine.replay.last).attach()
             runtime.startup.require(Step.OPEN, lambda: self._runtime is not None)
             components = self._components
@@ -196,6 +197,7 @@ class LocalAccess(MemberAccess):
             components.tasks.spawn(self._reachability.run)
             if isinstance(self._machine.backend.machine, NoState):
                 components.tasks.spawn(partial(stop_if_cluster_has_state, runtime))
+            await listen_for_monitors()
             if components.service is not None:
                 await components.service.listen(parts)
             parts.push_async_callback(components.builds.before_stop)
@@ -210,7 +212,7 @@ class LocalAccess(MemberAccess):
             self._runtime = runtime
             self._parts = parts.pop_all()
 
-    async def _open(self, parts: AsyncExitStack) -> Runtime:
+    async def _open(self, parts: AsyncExitStack) -> tuple[Runtime, Listen]:
         self._assembly = assembly = await self._assembly.at_listed_address()
         self._components = components = Components(
             self._machine,

@@ -43,18 +43,19 @@ def page_address(monitor: int | str | None) -> Address | None:
     return address
 
 
+type Listen = Callable[[], Awaitable[None]]
+"""Waits until the monitoring server listens. Raises `UsageError` if its address cannot be used."""
+
+
 def serve_pages(
     node: Node, address: Address | None, certificates: Certificates, parts: AsyncExitStack, more: MoreMetrics
-) -> Callable[[], Awaitable[None]]:
+) -> Listen:
     """Prepare the monitoring server, if configured. It starts listening once the member's startup blocks.
 
     Listening earlier would fail while the previous process still holds the data directory and the address.
 
     Args:
         parts: Collects the cleanup callbacks.
-
-    Returns:
-        A function that starts listening immediately, and raises `UsageError` if the address cannot be used.
     """
     if address is None:
         return partial(asyncio.sleep, 0)
