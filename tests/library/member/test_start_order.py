@@ -1,4 +1,4 @@
-"""The safeguards of a member see every entry, however long its start takes."""
+"""A member attaches its safeguards before its runtime applies an entry."""
 
 from __future__ import annotations
 
