@@ -19,13 +19,21 @@ from oarlock.storage import DataDir
 from tests.polling import PATIENCE
 
 
-async def test_a_member_without_a_log_serves_although_its_join_address_is_gone(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_a_member_without_a_log_serves_although_its_join_address_is_gone(
+    tmp_path: Path, has_snapshot: bool
+) -> None:
     with closing(PortReservation()) as ports:
         a, b, gone = (f"http://{HOST}:{ports.take()}" for _ in range(3))
-        first = oarlock.Replica(Dict[str, int](), name="a", data_dir=tmp_path / "a", initial_cluster={"a": a})
+        policy = oarlock.SnapshotPolicy(trailing_entries=0 if has_snapshot else 1000)
+        first = oarlock.Replica(
+            Dict[str, int](), name="a", data_dir=tmp_path / "a", initial_cluster={"a": a}, snapshots=policy
+        )
         async with first, asyncio.timeout(30):
             await first.submit(Dict.set, "x", 1)
             member_id = await first.add_member("b", b)
+            if has_snapshot:
+                await first.snapshot()
             cluster_id, _ = DataDir.identity(tmp_path / "a").ids
             DataDir.open(tmp_path / "b", cluster_id=cluster_id, member_id=member_id).close(clean=True)
             second = oarlock.Replica(

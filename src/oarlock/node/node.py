@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -737,11 +737,20 @@ class Node:
             if not runtime.configuration.voters:
                 instance.transport.set_members(GROUP, members)
 
-        try:
-            await _first_of(runtime.until(lambda: bool(runtime.configuration.voters)), ask())
-        except Stopped:
-            if not runtime.failed.done():
-                raise
+        async def hear_from_leader() -> None:
+            await runtime.until(lambda: bool(runtime.configuration.voters or runtime.raft.snapshots.fetching))
+            if not runtime.configuration.voters:
+                pause.close()  # The configuration is in that snapshot, which a pause would hold back.
+                await runtime.until(lambda: bool(runtime.configuration.voters))
+
+        # As in any start, the application is served before an entry is applied.
+        with ExitStack() as pause:
+            pause.callback(asyncio.get_running_loop().call_soon, runtime.pause_applying())
+            try:
+                await _first_of(hear_from_leader(), ask())
+            except Stopped:
+                if not runtime.failed.done():
+                    raise
         if runtime.failed.done():
             raise runtime.failed.result()
         self._enter(State.STARTING)  # a join request may have been cancelled

@@ -121,7 +121,7 @@ class Applier:
         self._held: list[Ready] = []
         """Readys with the entries that were committed while this member was halted."""
         self._held_bytes = 0
-        self._recovered_index = self.raft.log.last_index
+        self.recovered_index = self.raft.log.last_index
 
     def add(self, ready: Ready) -> None:
         """Process a `Ready` now, or queue it if earlier entries are still being applied."""
@@ -261,7 +261,7 @@ class Applier:
         if self.standby is not None and isinstance(self.halted, StandsBy):
             self.standby.hold(ready.committed)
             self._note_configurations(ready.committed)
-            if ready.committed[0].index <= self._recovered_index:
+            if ready.committed[0].index <= self.recovered_index:
                 return  # These entries were loaded anyway, and would stop the member again at every start.
         self._held_bytes += ready.committed_bytes + _ENTRY_BYTES * len(ready.committed)
         if self.halted is not None and self._held_bytes > _HELD_BYTES_MAX:

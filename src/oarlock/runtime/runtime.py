@@ -962,6 +962,11 @@ class Runtime:
         return self.halted is not None and not self.stands_by
 
     @property
+    def recovered_index(self) -> Index:
+        """The last index of the log that this member had stored before its start."""
+        return self._applier.recovered_index
+
+    @property
     def is_applying(self) -> bool:
         """Whether the state machine is in the middle of a batch, or is kept as it is for a capture."""
         return self._applier.is_applying

@@ -54,7 +54,7 @@ class SqliteVersions:
         self._reports: dict[NodeId, CodeReport] = {}
         self._of_terms: dict[Term, str] = {}
         """The version of each term's leader, as far as this member has seen it."""
-        self._stored_until, self._accepted_until = runtime.raft.log.last_index, 0
+        self._stored_until, self._accepted_until = runtime.recovered_index, 0
         self._silent_term: Term = 0
         if isinstance(self._backend, SqliteBackend):
             self._statements = self._backend.statement_log
