@@ -19,14 +19,7 @@ from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, have_started, insist
 
 OARLOCK = [sys.executable, "-u", "-m", "oarlock.cli", "replica"]
-_TOLERANT_OARLOCK = """
-import math, runpy
-from oarlock.monitoring import doctor, pause_findings
-
-doctor._SLOW_WRITE_SHARE, pause_findings.RECENT_SECONDS = math.inf, 0.0
-runpy.run_module("oarlock.cli", run_name="__main__", alter_sys=True)
-"""
-"""The command line, without the findings that a busy machine causes: see `tests/conftest.py`."""
+_TOLERANT_OARLOCK = str(Path(__file__).parents[1] / "tolerant_oarlock.py")
 
 
 class ReadyCluster:
@@ -89,7 +82,7 @@ def ready_cluster(directory: Path, names: str) -> Iterator[ReadyCluster]:
 @contextmanager
 def dashboard(*options: object) -> Iterator[str]:
     """Run the dashboard as a user starts it, and yield its address. It must end without a complaint."""
-    program = sys.executable, "-u", "-c", _TOLERANT_OARLOCK, "replica", "dashboard"
+    program = sys.executable, "-u", "-P", _TOLERANT_OARLOCK, "replica", "dashboard"
     command = [*program, "--no-browser", "--port", "0", "--timeout", "20", *map(str, options)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         try:

@@ -12,6 +12,7 @@ from oarlock.tls import Certificates, client_context
 
 ENDPOINTS = os.environ["OARLOCK_ENDPOINTS"].split(",")
 TLS = ("--cacert=ca.pem", "--cert=client.pem", "--key=client.key")
+TOLERANT_OARLOCK = sys.executable, "-P", str(Path(__file__).parents[2] / "tolerant_oarlock.py")
 
 
 def kill_the_leader(cluster):
@@ -26,8 +27,8 @@ def etcd(kind):
 
 
 def command(*arguments, stdin=b""):
-    done = subprocess.run([sys.executable, "-m", "oarlock.cli", *arguments], input=stdin, capture_output=True)
-    assert done.returncode == 0, (arguments, done.stderr.decode(errors="replace"))
+    done = subprocess.run([*TOLERANT_OARLOCK, *arguments], input=stdin, capture_output=True)
+    assert done.returncode == 0, (arguments, (done.stdout + done.stderr).decode(errors="replace"))
     return done.stdout
 
 
