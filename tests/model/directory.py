@@ -347,6 +347,7 @@ def find_others(founders: frozenset[int], place: int, own: int, answer: Config |
             node_id=own,
             configuration=raft.Configuration(),
             until=until,
+            pause_applying=lambda: lambda: None,
             failed=SimpleNamespace(done=lambda: False),
         ),
         transport=SimpleNamespace(set_members=lambda group, members: dialed.extend(members)),

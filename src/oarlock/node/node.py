@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -724,7 +724,7 @@ class Node:
         return not self._stopping
 
     async def _find_others(self, instance: MemberInstance) -> None:
-        """Look up the peers' addresses for the transport; stop early if a leader sends a configuration."""
+        """Look up the peers' addresses for the transport; stop early if a leader sends its data."""
         bootstrap, runtime = self._settings.bootstrap, instance.runtime
         if bootstrap is not None:
             urls = set(self._settings.peer_urls)
@@ -737,23 +737,19 @@ class Node:
             if not runtime.configuration.voters:
                 instance.transport.set_members(GROUP, members)
 
-        async def hear_from_leader() -> None:
-            await runtime.until(lambda: bool(runtime.configuration.voters or runtime.raft.snapshots.fetching))
-            if not runtime.configuration.voters:
-                pause.close()  # The configuration is in that snapshot, which a pause would hold back.
-                await runtime.until(lambda: bool(runtime.configuration.voters))
+        def has_heard() -> bool:
+            return bool(runtime.configuration.voters) or runtime.raft.snapshots.fetching is not None
 
-        # As in any start, the application is served before an entry is applied.
-        with ExitStack() as pause:
-            pause.callback(asyncio.get_running_loop().call_soon, runtime.pause_applying())
-            try:
-                await _first_of(hear_from_leader(), ask())
-            except Stopped:
-                if not runtime.failed.done():
-                    raise
+        resume = runtime.pause_applying()
+        try:
+            await _first_of(runtime.until(has_heard), ask())
+        except Stopped:
+            if not runtime.failed.done():
+                raise
         if runtime.failed.done():
             raise runtime.failed.result()
         self._enter(State.STARTING)  # a join request may have been cancelled
+        asyncio.get_running_loop().call_soon(resume)  # As in any start, the application is served first.
 
     async def _join(self, own: NodeId = 0) -> JoinResponse:
         self._enter(State.JOINING, f"this member asks {', '.join(self._settings.join)} to join their cluster")
