@@ -158,3 +158,8 @@ def test_the_audit_of_an_answer_after_a_payment(arguments: Any, answer: Any, pro
 def test_the_audit_finds_a_lost_fee_and_a_double_payment() -> None:
     assert "does not continue" in str(problem_of_ledger([*ROWS, Row(3, 9, 2, 5, "d")]))
     assert "2 times" in str(problem_of_ledger([*ROWS, Row(3, 8, 2, 7, "d")]))
+
+
+@pytest.mark.slow
+def test_without_builds_older_code_refuses_its_migrated_snapshot_until_it_is_replaced() -> None:
+    assert Simulation(draw(16000348)).run().failure is None
