@@ -9,7 +9,15 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock.runtime.startup import Startup, Step, unfinished
-from oarlock.runtime.status import ConnectionStatus, MemberStatus, PeerReport, Status, status_without_core
+from oarlock.runtime.status import (
+    BuildStatus,
+    ConnectionStatus,
+    MachineStatus,
+    MemberStatus,
+    PeerReport,
+    Status,
+    status_without_core,
+)
 from tests.test_docs import ROOT
 
 
@@ -26,6 +34,13 @@ def member(own: int, *steps: Step, connected: str = "123", index: int = 5) -> St
         configuration=replace(bare.configuration, index=index, voters=("1", "2", "3"), members=members),
         peers=tuple(PeerReport(id=each, connection=ConnectionStatus(connected=True)) for each in connected),
     )
+
+
+def standing_by(status: Status, commit_index: int) -> Status:
+    """Return the status of a member that has applied nothing after index 3, because of its build."""
+    build = BuildStatus(own="new", in_force="old", members={}, stands_by=True)
+    machine = MachineStatus(version=1, code_version=1, members={}, build=build)
+    return replace(status, machine=machine, applied_index=3, commit_index=commit_index)
 
 
 @pytest.mark.parametrize(
@@ -46,6 +61,12 @@ def test_only_work_that_the_running_members_can_do_is_awaited(
     statuses: list[Status], work: list[str]
 ) -> None:
     assert unfinished(statuses) == work
+
+
+def test_a_member_that_stands_by_only_has_to_know_that_the_configuration_is_committed() -> None:
+    others = [member(2), member(3)]
+    assert unfinished([standing_by(member(1), 5), *others]) == []
+    assert unfinished([standing_by(member(1), 4), *others]) == ["m1: apply the configuration at index 5"]
 
 
 def test_the_manual_explains_each_step() -> None:

@@ -15,11 +15,8 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from msgspec.structs import replace
-
 from oarlock.library.replica import Replica
 from oarlock.machine import Machine, StateMachine
-from oarlock.runtime.status import Status
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import comes_true, have_started
 from tests.setups.setup import PLAIN, Setup
@@ -113,17 +110,10 @@ async def until_settled(members: Iterable[Any]) -> None:
 
     async def claims() -> None:
         statuses = [member.status() for member in running]
-        for number, status in enumerate(statuses):
+        for member, status in zip(running, statuses, strict=True):
             build = status.machine and status.machine.build
             if build and build.own in (IN_FORCE, CANARY):
-                assert build.in_force == build.members.get(running[number].leader) == IN_FORCE, build
-                if CANARY in build.members.values():
-                    statuses[number] = _beside_canary(status)
+                assert build.in_force == build.members.get(member.leader) == IN_FORCE, build
         have_started(statuses)
 
     await comes_true(claims)
-
-
-def _beside_canary(status: Status) -> Status:
-    """Do not expect a member that stands by to apply anything."""
-    return replace(status, applied_index=status.commit_index)

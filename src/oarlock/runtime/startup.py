@@ -94,13 +94,19 @@ def unfinished(statuses: Collection[Status]) -> list[str]:
     lines = []
     for status in statuses:
         work = [step for step in status.starting if is_complete or step != Step.HISTORY_ID]
-        if min(status.stored_index, status.applied_index) < newest.index:
+        if min(status.stored_index, _followed_index(status)) < newest.index:
             work.append(f"apply the configuration at index {newest.index}")
         absent = running - {status.id} - connected(status)
         work += [f"connect to {member}" for member in sorted(absent)]
         if work:
             lines.append(f"{status.name or status.id}: {', '.join(work)}")
     return lines
+
+
+def _followed_index(status: Status) -> int:
+    """Return the index up to which a member has acted on configurations, which it also does on standby."""
+    build = status.machine and status.machine.build
+    return status.commit_index if build and build.stands_by else status.applied_index
 
 
 def _has_quorum(configuration: ConfigurationStatus, running: set[str]) -> bool:
