@@ -70,6 +70,8 @@ class Writer(Connection):
         self.reverses_rows = self.is_exhausted = False
         self.savepoints: Savepoints | None = None
         self.full_text = FullText(self.run)
+        self._logged_cursor = self.raw.cursor()
+        """A new cursor for each statement would cost as much as a small insert."""
 
     def allow_volatile(self, is_allowed: bool) -> None:
         """Choose between today's rules, and those for commands that run on every member."""
@@ -229,14 +231,17 @@ class Writer(Connection):
         """Return a statement's rows, their description, its `rowcount`, and its outcome for the log."""
         if statement.verb == "alter":
             remove_guards(self.run)  # They would keep a column from being dropped.
-        cursor, rows = self.raw.cursor(), []
+        cursor, rows = self._logged_cursor, []
         try:
             self._rules.is_logged = True
             if cursor.execute(statement.sql, parameters).description is not None:
                 rows = cursor.fetchall()
+        except BaseException:
+            self._logged_cursor = self.raw.cursor()
+            cursor.close()  # Its statement may still be running.
+            raise
         finally:
             self._rules.is_logged = False
-            cursor.close()  # After an exception, its traceback would keep the statement running.
             self.written.note_statement(statement.sql)
             # If SQLite has rolled the transaction back, nothing would undo a renewal that fails halfway.
             if statement.changes_schema and self.raw.in_transaction:
