@@ -49,9 +49,10 @@ from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
 from oarlock.machine.values.calls import Call
 from oarlock.machine.values.usual_calls import UsualCalls
 from oarlock.machine.versions import BUILT_IN, SWITCH, ClusterVersion, NewerVersion, current_version
+from oarlock.slots import Slotted
 
 
-class MachineAdapter:
+class MachineAdapter(metaclass=Slotted):
     """Executes the commands in the log on a `StateMachine` or a low-level `Machine`.
 
     The adapter stores nothing on disk: after a restart, `applied_index` is 0, and the state is rebuilt from a

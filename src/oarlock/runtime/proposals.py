@@ -52,6 +52,7 @@ from oarlock.machine.lost_commands import lost_error, pause_after
 from oarlock.raft import Entry, Raft
 from oarlock.raft.types import COMMAND, NOBODY, Term
 from oarlock.runtime.deadlines import DeadlineTimer, report
+from oarlock.slots import Slotted
 
 OnDone = Callable[[Any, BaseException | None], None]
 OnFinished = Callable[[list[bytes], list[Any], Sequence[Any], bool, float], None]
@@ -130,7 +131,7 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
         return rest
 
 
-class Proposals:
+class Proposals(metaclass=Slotted):
     """The pending commands of one member's callers.
 
     Args:

@@ -45,6 +45,7 @@ from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
 from oarlock.runtime.startup import Startup, Step
 from oarlock.runtime.status import Difference, Status
+from oarlock.slots import Slotted
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -52,7 +53,7 @@ _OWN_COMMAND_BYTES = 1024
 """A member's own commands are shorter. A client's large command may come without a `request`."""
 
 
-class Runtime:
+class Runtime(metaclass=Slotted):
     """Runs one member: connects its consensus core to storage, transport and state machine, on asyncio.
 
     The caller starts the transport first, then the runtime. On shutdown, the caller closes the runtime first,

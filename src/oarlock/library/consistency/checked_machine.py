@@ -45,6 +45,7 @@ from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.runtime.abilities import Abilities, Database
 from oarlock.runtime.pacing import with_rests
+from oarlock.slots import Slotted
 from oarlock.storage.archive import Archive
 from oarlock.storage.datadir import DataDir, unusable
 
@@ -58,7 +59,7 @@ _BEGINNING = Snapshot(1, 1, Configuration(voters=(1,)), 1)
 """Placeholder snapshot metadata for the file that stores the initial state. It is never read."""
 
 
-class CheckedMachine:
+class CheckedMachine(metaclass=Slotted):
     """A state machine wrapper that records checksums of command results, and verifies them on replay.
 
     Args:

@@ -41,6 +41,7 @@ from oarlock.machine.values.model_calls import ModelCalls
 from oarlock.machine.values.results import Results
 from oarlock.machine.values.sizes import check_arguments
 from oarlock.machine.values.usual_calls import CallForm
+from oarlock.slots import Slotted
 
 DEPTH_MAX = 200
 """Maximum nesting depth of an argument, so that copying or comparing it cannot overflow the stack."""
@@ -52,7 +53,7 @@ _is_tagged = operator.attrgetter("is_tagged")
 _SPECS = "__oarlock_specs__"
 
 
-class MethodSignature:
+class MethodSignature(metaclass=Slotted):
     """The signature of one command or query: encodes, decodes and checks its arguments.
 
     Args:
