@@ -152,7 +152,8 @@ class Requests[M: StateMachine | Machine]:
         if known is None or self._fail_fast:
             return await self._submit(command, args, kwargs)
         prefix, spec, decode = known
-        return await self._access.submit(spec.encode(prefix, args, kwargs), decode, self._timeout)
+        data = spec.encode(prefix, args, kwargs, self._access.command_bytes_max)
+        return await self._access.submit(data, decode, self._timeout)
 
     def _span(self, kind: str, method: Any) -> AbstractContextManager[None]:
         return tracing.call_span(kind, self.machine, self._prefix, method, self._access.member_name)

@@ -45,7 +45,7 @@ class Ledger(oarlock.StateMachine):
 async def test_a_member_refuses_the_size_before_it_finds_the_mismatch(members):
     member = await members.start(kind=Ledger, limits=oarlock.RuntimeLimits(batch_bytes_max=LIMIT))
     async with await member.session() as session:
-        for caller in (member, session):
+        for caller in (member, session) * 2:  # A method's first call takes another way than later ones.
             with pytest.raises(oarlock.UsageError, match=TOO_LARGE):
                 await caller.submit(Ledger.book, lines=[Line("no number")] * LIMIT)
             with pytest.raises(oarlock.UsageError, match="does not match"):
