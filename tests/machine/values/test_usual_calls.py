@@ -5,6 +5,7 @@ import enum
 import re
 from dataclasses import dataclass, field
 from decimal import Decimal
+from random import Random
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -17,8 +18,9 @@ import oarlock
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.tenure import stamped
 from oarlock.machine.levels import LEVEL
-from oarlock.machine.values.calls import decode_call, encode_call, encode_in_session
+from oarlock.machine.values.calls import MethodSignature, decode_call, encode_call, encode_in_session
 from oarlock.machine.values.usual_calls import UsualCalls, with_stamp
+from tests.machine.values import samples
 
 
 class Side(enum.Enum):
@@ -157,3 +159,24 @@ def test_a_stamp_is_added_without_decoding_and_only_the_right_one_is_usual(stamp
         for void in (data, with_stamp(data, stamp + 256)):
             assert CALLS.stamped(stamp).decode(void, 0) is None
         assert CALLS.decode(entry) is with_stamp(entry, 2) is None
+
+
+def test_exact_arguments_are_encoded_as_they_are_in_general():
+    shortened = 0
+    for seed in range(300):
+        rng = Random(seed)
+        kind = samples.kind(rng, depth=2)
+
+        @oarlock.command
+        def store(self, count: int, value): ...
+
+        store.__annotations__["value"] = kind.annotation
+        spec, arguments = MethodSignature(store), (seed, kind.draw(rng).value)
+        try:
+            passed = spec._pass(arguments)
+        except oarlock.UsageError:
+            continue
+        if data := spec._encode_exact("store", passed):
+            shortened += 1
+            assert data == spec._encode_passed("store", arguments, passed), seed
+    assert shortened >= 50

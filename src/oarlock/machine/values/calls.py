@@ -141,6 +141,8 @@ class MethodSignature(metaclass=Slotted):
         self._has_fresh = any(each.fresh for each in given.types)
         self._plain_tail = (0, 0, 0, None, self.shape) if self.results.may_have_details else ()
         """The rest of a `Call` with plain arguments. Its shape asks for the details of the result."""
+        self._described_tail = (0, 0, 0, self.defaults, self.shape, None, 0)
+        """The fields from `Call.session` to `Call.original`, for a call that describes its types."""
         self._counts = tuple(range(len(needed), len(parameters) + 1))
         """The argument counts that the method accepts."""
         self._exact = [self._exact_types(gate) for gate in self._gates]
@@ -208,10 +210,23 @@ class MethodSignature(metaclass=Slotted):
 
     def _encode_checked(self, name: str, args: tuple[Any, ...]) -> bytes:
         passed = self._pass(args)
+        if not self._watched_calls and (data := self._encode_exact(name, passed)):
+            return data
         models = None if self._watched_calls or len(args) < len(self.names) else self._model_calls
         if models is not None and (data := models.encode(name, passed)):
             return data
         return self._encode_passed(name, args, passed)
+
+    def _encode_exact(self, name: str, passed: list[Passed]) -> bytes:
+        """Do the same as `_encode_passed` for exact arguments without code or details, or return b""."""
+        if self._has_code:
+            return b""
+        raw = []
+        for each in passed:
+            if each.details is not None or not (each.is_exact or type(each.received) in ATOMS):
+                return b""
+            raw.append(msgspec.Raw(each.encoded))
+        return encode_value((name, raw, *(self._plain_tail if self._is_nameless else self._described_tail)))
 
     def _encode_passed(self, name: str, args: tuple[Any, ...], passed: list[Passed]) -> bytes:
         raw, details = [msgspec.Raw(each.encoded) for each in passed], [each.details for each in passed]
@@ -310,19 +325,17 @@ class MethodSignature(metaclass=Slotted):
             and all(each.exactness.covers_type for each in self._gates)
         ):
             self._model_calls = ModelCalls(self.annotations, self.defaults, self.shape)
-        # These are the fields from `Call.session` to `Call.original`, for a call that describes its types.
-        described = (0, 0, 0, self.defaults, self.shape, None, 0)
         for count in self._counts:
             annotations = [each.codec.tree.annotation for each in self._gates[:count]]
             yield CallForm(annotations, self._plain_tail)
             if self.results.gate.codec.tree.annotation is Any:  # compat-data: 0.10, which logs no shape here
                 yield CallForm(annotations, ())
             if self._has_code or not self._is_nameless:
-                yield CallForm(annotations, described)
+                yield CallForm(annotations, self._described_tail)
             if self._has_code:
                 tagged, stable = False, True
                 models = self._model_calls if count == len(self.names) else None
-                yield CallForm(annotations, (*described, tagged, stable), models)
+                yield CallForm(annotations, (*self._described_tail, tagged, stable), models)
 
     def _plain_arguments(self, call: Call) -> list[Any] | None:
         """Decode a call that needs only msgspec. Return None for any other call, or an invalid one."""
