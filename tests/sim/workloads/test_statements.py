@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from oarlock.machine.execution.on_leader import applying, executor
-from oarlock.machine.versions import NewerVersion
 from oarlock.runtime.sequencer import Sequencer
 from oarlock.sim.campaigns.pool import CampaignStats
 from oarlock.sim.campaigns.worker import Outcome
@@ -164,15 +163,3 @@ def test_the_audit_finds_a_lost_fee_and_a_double_payment() -> None:
 @pytest.mark.slow
 def test_without_builds_older_code_refuses_its_migrated_snapshot_until_it_is_replaced() -> None:
     assert Simulation(draw(16000348)).run().failure is None
-
-
-def test_a_running_member_must_not_stop_for_a_newer_version() -> None:
-    class Stopping(StatementsWorkload):
-        def member_started(self, member: Any) -> None:
-            super().member_started(member)
-            member.runtime.fail(NewerVersion("planted"))
-
-    workload = Stopping(has_builds=False, begins_old=False)
-    with quiet():
-        report = Simulation(Plan(seed=1, parameters=SMALL, faults=()), workload=workload).run()
-    assert "planted" in str(report.failure)

@@ -75,7 +75,6 @@ class SimMember(Application):
         has_left: whether the member has left, and has only data from its time as a member.
         force_flag: whether its processes get `--force-new-cluster`.
         expected: the error types that are expected during the correlated failure that is being injected.
-        refusals: the error types with which the workload's code may refuse to start, but not stop later.
     """
 
     transport_type = SimTransport
@@ -107,7 +106,6 @@ class SimMember(Application):
         self.is_leaving = self.has_left = False
         self.force_flag = False
         self.expected: tuple[type[Exception], ...] = ()
-        self.refusals: tuple[type[Exception], ...] = ()
         self.participated = False
         self.removed = False
         self.starts = 0
@@ -459,7 +457,7 @@ class SimMember(Application):
         is_empty = isinstance(error, SuspectDataError) and error.suspicion.cause is LossCause.EMPTY
         if isinstance(error, UsageError | Stopped) and self.runtime is None:
             pass  # its peers rejected the join, or it was stopped while waiting for them
-        elif isinstance(error, self.expected) or (isinstance(error, self.refusals) and self.runtime is None):
+        elif isinstance(error, self.expected):
             pass
         elif is_empty and not self.participated and self._was_removed(self.id):
             pass  # an empty initial member treats its removal as data loss, and waits to be added

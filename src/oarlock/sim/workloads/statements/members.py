@@ -155,9 +155,10 @@ class LedgerMembers(BuildMembers):
 
     def member_started(self, member: SimMember) -> None:
         super().member_started(member)
-        if not self.has_builds:
-            # Older code refuses to start on a migrated snapshot. `refused` checks that it is older.
-            member.refusals = (NewerVersion,)
+        if not self.has_builds and NewerVersion not in member.expected:
+            # Older code stops on a migrated snapshot, whether it has that at its start or fetches it later.
+            # `refused` checks that the code is older.
+            member.expected += (NewerVersion,)
         if member.runtime is not None and member.has_disk:
             member.at_close(self.process_on(member.name).prepare_close)
 
