@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import logging
+import operator
 import queue
 import random
 import sys
@@ -12,7 +13,8 @@ import time
 import weakref
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -24,6 +26,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 import oarlock
 from oarlock.sqlalchemy import engine
 from oarlock.sqlite.interrupter import Interrupted, Interrupter
+from oarlock.sqlite.writer import Writer
 from tests.polling import PATIENCE
 from tests.sqlite.members import Leader
 
@@ -334,3 +337,19 @@ def test_an_exception_that_arrives_at_the_end_of_a_with_block_releases_its_lock(
         [_] = sending  # Unlike after a call, Python does not look for the exception after this.
     assert caught.traceback[-1].name == "__exit__"
     assert not lock.locked()
+
+
+def test_an_exception_right_after_a_failed_fetch_leaves_no_statement_running(tmp_path: Path) -> None:
+    with closing(Writer(tmp_path / "notes.db")) as writer:
+        writer.run("create table notes (text)")
+        writer.allow_volatile(True)
+        writer.run("begin")
+        thread, kind = ctypes.c_ulong(threading.get_ident()), ctypes.py_object(Interrupted)
+        # These steps run in C, so the exception is still pending when the conversion of the first row fails.
+        steps = partial(ctypes.pythonapi.PyThreadState_SetAsyncExc, thread, kind), b"\xff".decode
+        writer.raw.text_factory = partial(operator.contains, map(operator.call, steps))
+        with pytest.raises(Interrupted):
+            writer.execute("insert into notes values ('a'), ('b') returning text", ())
+        writer.raw.text_factory = str
+        writer.run("commit")  # This fails while a statement that writes is running.
+        assert writer.run("select text from notes") == [("a",), ("b",)]

@@ -70,8 +70,8 @@ class Writer(Connection):
         self.reverses_rows = self.is_exhausted = False
         self.savepoints: Savepoints | None = None
         self.full_text = FullText(self.run)
-        self._logged_cursor = self.raw.cursor()
-        """A new cursor for each statement would cost as much as a small insert."""
+        self._idle_cursor: sqlite3.Cursor | None = None
+        """That of the last logged statement, if it has succeeded. A new one costs as much as an insert."""
 
     def allow_volatile(self, is_allowed: bool) -> None:
         """Choose between today's rules, and those for commands that run on every member."""
@@ -231,14 +231,14 @@ class Writer(Connection):
         """Return a statement's rows, their description, its `rowcount`, and its outcome for the log."""
         if statement.verb == "alter":
             remove_guards(self.run)  # They would keep a column from being dropped.
-        cursor, rows = self._logged_cursor, []
+        cursor, rows = self._idle_cursor or self.raw.cursor(), []
+        self._idle_cursor = None
         try:
             self._rules.is_logged = True
             if cursor.execute(statement.sql, parameters).description is not None:
                 rows = cursor.fetchall()
         except BaseException:
-            self._logged_cursor = self.raw.cursor()
-            cursor.close()  # Its statement may still be running.
+            cursor.close()  # The exception's traceback would keep the statement running.
             raise
         finally:
             self._rules.is_logged = False
@@ -247,7 +247,7 @@ class Writer(Connection):
             if statement.changes_schema and self.raw.in_transaction:
                 renew_guards(self.run)
                 self.full_text.shadows |= self.full_text.present_shadows()
-        count, rowid = cursor.rowcount, cursor.lastrowid or 0
+        count, rowid, self._idle_cursor = cursor.rowcount, cursor.lastrowid or 0, cursor
         if count < 0 and not statement.changes_schema and statement.verb != "pragma":
             [(count,)] = self.run("select changes()")  # `sqlite3` only knows the usual first words.
         return rows, cursor.description, count, (max(count, 0), rowid, checksum_of_rows(rows))
