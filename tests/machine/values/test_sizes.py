@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from dataclasses import dataclass
+from functools import cached_property
 
+import pydantic
 import pytest
 
 import oarlock
@@ -11,6 +14,7 @@ from oarlock.library.remote.json_calls import call_with_json
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.ports import Command
 from oarlock.machine.values.calls import encode_call
+from oarlock.machine.values.sizes import check_arguments
 from tests.library.remote.conftest import members as members
 from tests.polling import PATIENCE
 
@@ -51,6 +55,29 @@ async def test_a_member_refuses_the_size_before_it_finds_the_mismatch(members):
             with pytest.raises(oarlock.UsageError, match="does not match"):
                 await caller.submit(Ledger.book, [Line("no number")])
             assert await caller.submit(Ledger.book, [Line(1)] * 400) == 400
+
+
+class Page(pydantic.BaseModel):
+    text: str
+    first: Page | None = pydantic.Field(None, exclude=True)
+
+    @cached_property
+    def book(self) -> list[Page]:
+        return [self]
+
+
+def test_a_model_is_measured_without_what_leads_back_to_it():
+    page = Page(text="x" * LIMIT)
+    page.first = page.book[0]
+    tracemalloc.start()
+    try:
+        check_arguments("print", (page,), LIMIT)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 100 * LIMIT
+    with pytest.raises(oarlock.UsageError, match=TOO_LARGE):
+        check_arguments("print", ([page] * 3,), LIMIT)
 
 
 async def test_json_is_measured_before_it_is_converted_but_not_for_a_query(members):

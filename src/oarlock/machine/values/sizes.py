@@ -8,7 +8,7 @@ blocks the member, which can cost it the leadership. The exact size is only know
 from __future__ import annotations
 
 from collections.abc import Iterable
-from operator import attrgetter
+from functools import lru_cache
 from typing import Any
 
 from msgspec.msgpack import Encoder
@@ -18,8 +18,25 @@ from oarlock.machine.encoding.bounded_encoding import encode_within
 
 _SLACK = 2
 """How many times larger than its encoding an argument may be, as when conversions drop a part of it."""
-_encode_roughly = Encoder(enc_hook=attrgetter("__dict__")).encode
-"""Runs none of Pydantic's code, and so adds next to nothing to a small call."""
+
+
+@lru_cache(1024)
+def _written_names(cls: type) -> frozenset[str]:
+    fields = getattr(cls, "__pydantic_fields__", {})
+    return frozenset(name for name, field in fields.items() if not field.exclude)
+
+
+def _written_fields(unknown: object) -> dict[str, Any] | None:
+    """Return a model's fields, without cached properties and excluded fields, which may lead back to it."""
+    cls: type = type(unknown)
+    if not (names := _written_names(cls)):
+        return None
+    values = unknown.__dict__
+    return values if names.issuperset(values) else {name: values.get(name) for name in names}
+
+
+_encode_roughly = Encoder(enc_hook=_written_fields).encode
+"""Runs none of Pydantic's code, and so adds little to a small call."""
 
 
 def check_arguments(qualname: str, args: tuple[Any, ...], bytes_max: int) -> None:
