@@ -12,11 +12,12 @@ from typing import Any
 class Slotted(type):
     """A metaclass that declares a slot for each attribute which the class assigns through `self`.
 
-    Instances still accept other attributes, and only those appear in `vars`.
+    Instances still accept other attributes, and only those appear in `vars`. A class with a base gets no
+    slots of its own.
     """
 
     def __new__(cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> Slotted:
-        if not bases:  # A subclass inherits the slots, and keeps its own attributes in the dictionary.
+        if not bases:
             slots = [each for each in namespace["__static_attributes__"] if each not in namespace]
             namespace["__slots__"] = (*slots, "__dict__", "__weakref__")
         return super().__new__(cls, name, bases, namespace)

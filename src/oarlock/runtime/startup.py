@@ -104,7 +104,7 @@ def unfinished(statuses: Collection[Status]) -> list[str]:
 
 
 def _followed_index(status: Status) -> int:
-    """Return the index up to which a member has acted on configurations, which it also does on standby."""
+    """Return how far a member has got. One that stands by may apply nothing, so its commit index counts."""
     build = status.machine and status.machine.build
     return status.commit_index if build and build.stands_by else status.applied_index
 
