@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tracemalloc
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -13,7 +14,7 @@ import oarlock
 from oarlock.library.remote.json_calls import call_with_json
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.ports import Command
-from oarlock.machine.values.calls import encode_call
+from oarlock.machine.values.calls import MethodSignature, encode_call
 from oarlock.machine.values.sizes import check_arguments
 from tests.library.remote.conftest import members as members
 from tests.polling import PATIENCE
@@ -66,18 +67,40 @@ class Page(pydantic.BaseModel):
         return [self]
 
 
+@dataclass
+class Chapter:
+    text: str
+    following: Chapter | None = None
+
+
+@contextmanager
+def little_memory():
+    tracemalloc.start()
+    try:
+        yield
+        assert tracemalloc.get_traced_memory()[1] < 100 * LIMIT
+    finally:
+        tracemalloc.stop()
+
+
 def test_a_model_is_measured_without_what_leads_back_to_it():
     page = Page(text="x" * LIMIT)
     page.first = page.book[0]
-    tracemalloc.start()
-    try:
+    with little_memory():
         check_arguments("print", (page,), LIMIT)
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert peak < 100 * LIMIT
     with pytest.raises(oarlock.UsageError, match=TOO_LARGE):
         check_arguments("print", ([page] * 3,), LIMIT)
+
+
+def test_a_record_that_contains_itself_is_not_written_again_and_again():
+    @oarlock.command
+    def write(self, chapter: Chapter) -> None: ...
+
+    spec, chapter = MethodSignature(write), Chapter("x" * 1000)
+    assert spec.encode("", (Chapter("", chapter),), {}, LIMIT)
+    chapter.following = chapter
+    with little_memory(), pytest.raises(oarlock.UsageError, match="contains itself"):
+        spec.encode("", (chapter,), {}, LIMIT)
 
 
 async def test_json_is_measured_before_it_is_converted_but_not_for_a_query(members):

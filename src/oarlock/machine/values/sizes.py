@@ -39,17 +39,23 @@ _encode_roughly = Encoder(enc_hook=_written_fields).encode
 """Runs none of Pydantic's code, and so adds little to a small call."""
 
 
-def check_arguments(qualname: str, args: tuple[Any, ...], bytes_max: int) -> None:
-    """Raise `UsageError` if the arguments of a command are far beyond a limit in bytes."""
+def check_arguments(qualname: str, args: tuple[Any, ...], bytes_max: int, is_recursive: bool = False) -> None:
+    """Raise `UsageError` if the arguments of a command are far beyond a limit in bytes.
+
+    Args:
+        is_recursive: Whether their types let them contain themselves. The rough encoding has no limit, and
+            would write such a value thousands of times.
+    """
     bound = _SLACK * bytes_max
     try:
-        if len(_encode_roughly(args)) <= bound or encode_within(args, bound) is not None:
+        is_small = not is_recursive and len(_encode_roughly(args)) <= bound
+        if is_small or encode_within(args, bound) is not None:
             return
     except MemoryError:
         raise
     except Exception:  # The gate knows more types, and has better errors for the others.
         return
-    raise _too_large(qualname, bytes_max)
+    raise _too_large(qualname, bytes_max, ", unless an object in it contains itself" if is_recursive else "")
 
 
 def check_json_arguments(qualname: str, texts: Iterable[bytes], bytes_max: int) -> None:
@@ -58,8 +64,8 @@ def check_json_arguments(qualname: str, texts: Iterable[bytes], bytes_max: int) 
         raise _too_large(qualname, bytes_max)
 
 
-def _too_large(qualname: str, bytes_max: int) -> UsageError:
+def _too_large(qualname: str, bytes_max: int, doubt: str = "") -> UsageError:
     return UsageError(
         f"{qualname}: the arguments have more than {_SLACK * bytes_max} bytes; the limit is {bytes_max} "
-        "for one command, so split it"
+        f"for one command, so split it{doubt}"
     )
