@@ -71,6 +71,12 @@ def test_a_former_volume_that_returns_right_after_its_replacement_rejoins():
     assert report.passed, report.failure
 
 
+def test_a_removed_member_is_not_told_that_its_predecessor_has_replaced_it():
+    with quiet():
+        report = Simulation(draw(16200054)).run()
+    assert report.passed, report.failure
+
+
 def interrupt_replacement(orchestrator, fleet):
     """Begin to replace a voter at a new address, and mount its former volume. Return it and that ID."""
     container = voters_of(fleet)[1]

@@ -17,6 +17,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from oarlock.errors import UsageError
 from oarlock.raft.messages import AppendEntries, Message, Propose
@@ -445,3 +446,16 @@ def test_messages_for_a_connection_that_has_just_ended_are_dropped_silently() ->
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(main())
     assert problems == []
+
+
+async def test_a_removed_member_that_is_still_listed_has_not_replaced_anybody() -> None:
+    one, two = await started(1, 1), await started(1, 2)
+    async with closing(one, two):
+        urls = (f"http://127.0.0.1:{two.listening[0][1]}",)
+        for group in (GROUP, GROUP + 1):  # The group of out-of-band messages is not told of removals.
+            one.set_members(group, [Member(2, "b", urls)])
+        hello = one.handshaker.hello(1, urls)
+        one.set_removed(GROUP, [3])
+        assert one.handshaker.answer(replace(hello, sender=3)).replaced
+        one.set_removed(GROUP, [2, 3])
+        assert not one.handshaker.answer(replace(hello, sender=3)).replaced

@@ -83,7 +83,11 @@ class BaseTransport[Route]:
 
     def was_removed(self, sender: NodeId) -> bool:
         """Return whether the sender was removed from a Raft group, and belongs to no other group."""
-        return any(sender in removed for removed in self._removed.values()) and not self._groups_of(sender)
+        return self._is_former(sender) and not self._groups_of(sender)
+
+    def _is_former(self, peer: NodeId) -> bool:
+        """Return whether a peer was removed. It stays among the members for a while, to learn of that."""
+        return any(peer in removed for removed in self._removed.values())
 
     def _removed_peers(self) -> list[NodeId]:
         return sorted({peer for peers in self._removed.values() for peer in peers if self.was_removed(peer)})

@@ -365,13 +365,13 @@ class TcpTransport(BaseTransport[_Addresses]):
         return self._answer_joins(join)
 
     def has_member_at(self, urls: tuple[str, ...]) -> bool:
-        """Return whether a group has a member with one of these peer URLs."""
+        """Return whether a group has a member with one of these peer URLs, other than a removed one."""
         try:
             addresses = {self._parse(url) for url in urls}
         except UsageError:
             return False
-        known = (member for members in self._members.values() for member in members.values())
-        return any(not addresses.isdisjoint(member) for member in known)
+        known = (each for members in self._members.values() for each in members.items())
+        return any(not (addresses.isdisjoint(route) or self._is_former(peer)) for peer, route in known)
 
     def deliver(self, group: int, messages: list[Message]) -> None:
         """Deliver validated messages from one peer."""

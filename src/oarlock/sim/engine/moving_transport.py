@@ -62,7 +62,8 @@ class MovingTransport(SimTransport):
         return list(dict.fromkeys((*self._listed.get(peer, ()), *self._announced.get(peer, ()))))
 
     def _has_member_at(self, urls: tuple[str, ...]) -> bool:
-        return any(host_at(url) in hosts for hosts in self._listed.values() for url in urls)
+        current = [hosts for peer, hosts in self._listed.items() if not self._is_former(peer)]
+        return any(host_at(url) in hosts for hosts in current for url in urls)
 
     def _peers(self) -> dict[NodeId, str]:
         peers = sorted({*self._listed, *self._announced})

@@ -283,7 +283,8 @@ class SimTransport(BaseTransport[str]):
 
     def _has_member_at(self, urls: tuple[str, ...]) -> bool:
         hosts = [host_at(url) for url in urls]
-        return any(host in hosts for members in self._members.values() for host in members.values())
+        known = (each for members in self._members.values() for each in members.items())
+        return any(host in hosts and not self._is_former(peer) for peer, host in known)
 
     def _peers(self) -> dict[NodeId, str]:
         """Return the hosts of all members that this one exchanges messages with."""
