@@ -21,6 +21,7 @@ from oarlock.library.named.state import consumer_commands, registry
 from oarlock.library.named.state.steps import STEPS_MAX, LoggedStep
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.remote.messages import REQUEST_BYTES_MAX, VERSION, Connect, frame
+from oarlock.library.remote.protocol import conversation
 from oarlock.library.serving import connection, listener, service, waits
 from oarlock.machine.built_in import lock_table, sessions
 from oarlock.machine.built_in.extensions import LOCKS
@@ -87,6 +88,8 @@ class Cluster:
     cleanups: AsyncExitStack
 
     async def start(self, kind: Any = Depot, **options: Any) -> None:
+        # A full garbage collection can take seconds, and some cases would refuse the client's return.
+        self.patch.setattr(conversation, "SILENCE_SECONDS", PATIENCE)
         await self.members.start("abc", kind, **options)
         self.leader, _, self.follower = sorted(
             self.members.running.values(), key=lambda one: not one.is_leader
