@@ -40,7 +40,9 @@ async def test_a_busy_client_moves_to_the_leader_and_keeps_its_order_and_its_wat
 
 
 @pytest.mark.slow
-async def test_later_commands_do_not_overtake_those_that_wait_for_the_session(members):
+async def test_later_commands_do_not_overtake_those_that_wait_for_the_session(members, monkeypatch):
+    # After a pause of this process, calls wait for a heartbeat, and a later one can pass them.
+    monkeypatch.setattr(conversation, "SILENCE_SECONDS", PATIENCE)
     await members.start()
     client = await members.connect()
     add = partial(client.part(client.machine.hits).submit, Counter.add, "a")
