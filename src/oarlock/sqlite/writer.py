@@ -71,7 +71,7 @@ class Writer(Connection):
         self.savepoints: Savepoints | None = None
         self.full_text = FullText(self.run)
         self._idle_cursor: sqlite3.Cursor | None = None
-        """That of the last logged statement, if it has succeeded. A new one costs as much as an insert."""
+        """The cursor for the next logged statement, because a new one costs as much as a small insert."""
 
     def allow_volatile(self, is_allowed: bool) -> None:
         """Choose between today's rules, and those for commands that run on every member."""
