@@ -6,6 +6,7 @@ import tracemalloc
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Any
 
 import pydantic
 import pytest
@@ -101,6 +102,33 @@ def test_a_record_that_contains_itself_is_not_written_again_and_again():
     chapter.following = chapter
     with little_memory(), pytest.raises(oarlock.UsageError, match="contains itself"):
         spec.encode("", (chapter,), {}, LIMIT)
+
+
+class Note(pydantic.BaseModel):
+    text: str
+    about: Any = None
+
+
+def test_nor_is_a_model_whose_untyped_field_leads_back_to_it():
+    @oarlock.command
+    def write(self, note: Note) -> None: ...
+
+    spec, note = MethodSignature(write), Note(text="x" * 1000)
+    assert spec.encode("", (Note(text="", about={"text": note.text}),), {}, LIMIT)
+    note.about = note
+    with little_memory(), pytest.raises(oarlock.UsageError, match="Circular reference"):
+        spec.encode("", (note,), {}, LIMIT)
+
+
+def test_nor_is_plain_data_that_contains_itself():
+    @oarlock.command
+    def write(self, lines: Any) -> None: ...
+
+    spec, lines = MethodSignature(write), ["x" * 1000]
+    assert spec.encode("", (lines,), {}, LIMIT)
+    lines.append(lines)
+    with little_memory(), pytest.raises(oarlock.UsageError, match="contains itself"):
+        spec.encode("", (lines,), {}, LIMIT)
 
 
 async def test_json_is_measured_before_it_is_converted_but_not_for_a_query(members):

@@ -7,6 +7,7 @@ next attempt gets one of twice the size, so all attempts together write less tha
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from msgspec.msgpack import Encoder
@@ -24,8 +25,8 @@ _FRAME_BYTES = 2
 class _Attempts:
     """The attempts to encode one value."""
 
-    def __init__(self, value: Any) -> None:
-        self._value = value
+    def __init__(self, value: Any, read_fields: Callable[[Any], Any] = fields_of) -> None:
+        self._value, self._read_fields = value, read_fields
         self._view = memoryview(b"")
         self._model: tuple[Any, Any] = (_END, None)
         """The Pydantic model that was read last, with its fields."""
@@ -47,7 +48,8 @@ class _Attempts:
         if unknown is _END:
             self._view.release()
             return None
-        self._model = self._unfinished if unknown is self._unfinished[0] else (unknown, fields_of(unknown))
+        is_known = unknown is self._unfinished[0]
+        self._model = self._unfinished if is_known else (unknown, self._read_fields(unknown))
         return self._model[1]
 
 
@@ -55,16 +57,23 @@ _CAN_BOUND = _Attempts("text").encode(64) == encode_value("text")
 """Whether the encoder leaves the size of a buffer alone while it has room. If not, nothing is bounded."""
 
 
-def encode_within(value: Any, limit: int) -> bytes | None:
-    """Return the same bytes as `encode_value`, or None if they would be more than `limit`."""
-    encoded = _encode_in_steps(value, limit + _FRAME_BYTES) if _CAN_BOUND else encode_value(value)
+def encode_within(value: Any, limit: int, read_fields: Callable[[Any], Any] = fields_of) -> bytes | None:
+    """Return the same bytes as `encode_value`, or None if they would be more than `limit`.
+
+    Args:
+        read_fields: Returns what is written for a Pydantic model.
+    """
+    if _CAN_BOUND:
+        encoded = _encode_in_steps(value, limit + _FRAME_BYTES, read_fields)
+    else:
+        encoded = Encoder(enc_hook=read_fields).encode(value)
     return encoded if encoded is not None and len(encoded) <= limit else None
 
 
-def _encode_in_steps(value: Any, size_max: int) -> bytes | None:
+def _encode_in_steps(value: Any, size_max: int, read_fields: Callable[[Any], Any]) -> bytes | None:
     # The first size is chosen so that doubling it ends just above the maximum, and not at twice that.
     doublings = (size_max // _FIRST_MAX).bit_length()
-    attempts, first = _Attempts(value), (size_max >> doublings) + 1
+    attempts, first = _Attempts(value, read_fields), (size_max >> doublings) + 1
     least = len(value) if type(value) in (str, bytes) else 0
     for step in range(doublings + 1):
         size = first << step

@@ -39,23 +39,23 @@ _encode_roughly = Encoder(enc_hook=_written_fields).encode
 """Runs none of Pydantic's code, and so adds little to a small call."""
 
 
-def check_arguments(qualname: str, args: tuple[Any, ...], bytes_max: int, is_recursive: bool = False) -> None:
+def check_arguments(qualname: str, args: tuple[Any, ...], bytes_max: int, may_be_deep: bool = False) -> None:
     """Raise `UsageError` if the arguments of a command are far beyond a limit in bytes.
 
     Args:
-        is_recursive: Whether their types let them contain themselves. The rough encoding has no limit, and
-            would write such a value thousands of times.
+        may_be_deep: Whether their types let them contain themselves. Without a bound, the encoder would write
+            such a value thousands of times.
     """
     bound = _SLACK * bytes_max
     try:
-        is_small = not is_recursive and len(_encode_roughly(args)) <= bound
-        if is_small or encode_within(args, bound) is not None:
+        rough = encode_within(args, bound, _written_fields) if may_be_deep else _encode_roughly(args)
+        if (rough is not None and len(rough) <= bound) or encode_within(args, bound) is not None:
             return
     except MemoryError:
         raise
     except Exception:  # The gate knows more types, and has better errors for the others.
         return
-    raise _too_large(qualname, bytes_max, ", unless an object in it contains itself" if is_recursive else "")
+    raise _too_large(qualname, bytes_max, ", unless an object in it contains itself" if may_be_deep else "")
 
 
 def check_json_arguments(qualname: str, texts: Iterable[bytes], bytes_max: int) -> None:
