@@ -459,3 +459,5 @@ async def test_a_removed_member_that_is_still_listed_has_not_replaced_anybody() 
         assert one.handshaker.answer(replace(hello, sender=3)).replaced
         one.set_removed(GROUP, [2, 3])
         assert not one.handshaker.answer(replace(hello, sender=3)).replaced
+        one.set_members(GROUP, [Member(2, "b", urls), Member(4, "b", urls)])
+        assert one.handshaker.answer(replace(hello, sender=3)).replaced

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from oarlock.errors import SnapshotUnavailable
+from oarlock.errors import SnapshotUnavailable, UsageError
 from oarlock.raft.messages import Message
 from oarlock.raft.types import NodeId
 from oarlock.transport.snapshot_transfer import SnapshotReader
@@ -20,7 +20,7 @@ class _Callbacks(NamedTuple):
     on_removed: Callable[[NodeId], None] | None
 
 
-class BaseTransport[Route]:
+class BaseTransport[Place]:
     """Tracks the Raft groups that share a transport, and dispatches its events to them."""
 
     def __init__(self) -> None:
@@ -28,7 +28,7 @@ class BaseTransport[Route]:
         """Called with the peer, whether it is connected, and the reason for a disconnect."""
         self.progress_observers: list[Callable[[NodeId], None]] = []
         """Called with a peer while a message from it is arriving slowly."""
-        self._members: dict[int, dict[NodeId, Route]] = {}
+        self._members: dict[int, dict[NodeId, tuple[Place, ...]]] = {}
         """The other members of each group, with whatever the transport needs to reach them."""
         self._callbacks: dict[int, _Callbacks] = {}
         self._removed: dict[int, frozenset[NodeId]] = {}
@@ -84,6 +84,19 @@ class BaseTransport[Route]:
     def was_removed(self, sender: NodeId) -> bool:
         """Return whether the sender was removed from a Raft group, and belongs to no other group."""
         return self._is_former(sender) and not self._groups_of(sender)
+
+    def has_member_at(self, urls: tuple[str, ...]) -> bool:
+        """Return whether a group has a member with one of these peer URLs, other than a removed one."""
+        try:
+            places = set(map(self._parse, urls))
+        except UsageError:
+            return False
+        known = (each for members in self._members.values() for each in members.items())
+        return any(not (places.isdisjoint(route) or self._is_former(peer)) for peer, route in known)
+
+    def _parse(self, url: str) -> Place:
+        """Return the place that a peer URL names. Raises `UsageError`."""
+        raise NotImplementedError
 
     def _is_former(self, peer: NodeId) -> bool:
         """Return whether a peer was removed. It stays among the members for a while, to learn of that."""

@@ -76,7 +76,7 @@ class ChannelTransport(BaseTransport[None]):
         self._running = False
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
-        self._members[group] = {member.id: None for member in members if member.id != self.node_id}
+        self._members[group] = {member.id: () for member in members if member.id != self.node_id}
 
     def set_removed(self, group: int, removed: Iterable[NodeId]) -> None:
         removed = sorted(removed)

@@ -49,7 +49,8 @@ class Handshaker:
 
     Args:
         was_removed: returns whether a member was permanently removed.
-        has_member_at: returns whether there is another member with one of these peer URLs.
+        has_member_at: returns whether there is another member with one of these peer URLs, other than a
+            removed one.
 
     Attributes:
         process: a random number that tells this process from others with the same member ID, or 0.

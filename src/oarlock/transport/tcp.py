@@ -59,7 +59,7 @@ _STUCK_TIMEOUTS = 4
 _Addresses = tuple[Address, ...]
 
 
-class TcpTransport(BaseTransport[_Addresses]):
+class TcpTransport(BaseTransport[Address]):
     """Exchanges messages and snapshots with other members over TCP.
 
     Implements `oarlock.runtime.ports.Transport`.
@@ -363,15 +363,6 @@ class TcpTransport(BaseTransport[_Addresses]):
 
     def answer_join(self, join: Join) -> JoinResponse | HelloRejected:
         return self._answer_joins(join)
-
-    def has_member_at(self, urls: tuple[str, ...]) -> bool:
-        """Return whether a group has a member with one of these peer URLs, other than a removed one."""
-        try:
-            addresses = {self._parse(url) for url in urls}
-        except UsageError:
-            return False
-        known = (each for members in self._members.values() for each in members.items())
-        return any(not (addresses.isdisjoint(route) or self._is_former(peer)) for peer, route in known)
 
     def deliver(self, group: int, messages: list[Message]) -> None:
         """Deliver validated messages from one peer."""

@@ -40,7 +40,7 @@ class MovingTransport(SimTransport):
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         urls = {each.id: each.peer_urls for each in members}
         self._own_urls = urls.pop(self.node_id, ()) or self._own_urls
-        self._members[group] = dict.fromkeys(urls, "")
+        self._members[group] = {peer: tuple(map(host_at, urls[peer])) for peer in urls}
         before, self._listed = self._listed, {peer: [*map(host_at, urls[peer])] for peer in urls}
         self._links = {peer: host for peer, host in self._links.items() if host in self._addresses(peer)}
         for peer, hosts in self._listed.items():
@@ -60,10 +60,6 @@ class MovingTransport(SimTransport):
 
     def _addresses(self, peer: NodeId) -> list[str]:
         return list(dict.fromkeys((*self._listed.get(peer, ()), *self._announced.get(peer, ()))))
-
-    def _has_member_at(self, urls: tuple[str, ...]) -> bool:
-        current = [hosts for peer, hosts in self._listed.items() if not self._is_former(peer)]
-        return any(host_at(url) in hosts for hosts in current for url in urls)
 
     def _peers(self) -> dict[NodeId, str]:
         peers = sorted({*self._listed, *self._announced})

@@ -133,7 +133,7 @@ class SimTransport(BaseTransport[str]):
         self._network = network
         self._host = host
         self.node_id = node_id
-        self.handshaker = Handshaker(cluster_id, node_id, self.was_removed, self._has_member_at)
+        self.handshaker = Handshaker(cluster_id, node_id, self.was_removed, self.has_member_at)
         self._on_delivered = on_delivered
         self._chunk_bytes = chunk_bytes
         self._silence_max = silence_max
@@ -187,7 +187,7 @@ class SimTransport(BaseTransport[str]):
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         before = self._peers()
         self._members[group] = {
-            member.id: host_at(member.peer_urls[0]) if member.peer_urls else ""
+            member.id: tuple(map(host_at, member.peer_urls[:1]))
             for member in members
             if member.id != self.node_id
         }
@@ -281,21 +281,20 @@ class SimTransport(BaseTransport[str]):
 
     # ---- Sending
 
-    def _has_member_at(self, urls: tuple[str, ...]) -> bool:
-        hosts = [host_at(url) for url in urls]
-        known = (each for members in self._members.values() for each in members.items())
-        return any(host in hosts and not self._is_former(peer) for peer, host in known)
+    def _parse(self, url: str) -> str:
+        return host_at(url)
 
     def _peers(self) -> dict[NodeId, str]:
         """Return the hosts of all members that this one exchanges messages with."""
-        known = {peer: host for members in self._members.values() for peer, host in members.items() if host}
+        known = {peer: at[0] for members in self._members.values() for peer, at in members.items() if at}
         return dict(sorted((known | self._callers).items()))
 
     def _host_of(self, peer: NodeId) -> str:
         """Return a peer's host, or "" if it is not known."""
         if peer in self._callers:
             return self._callers[peer]
-        return next((members[peer] for members in self._members.values() if peer in members), "")
+        hosts = next((members[peer] for members in self._members.values() if peer in members), ())
+        return hosts[0] if hosts else ""
 
     def _send_messages(self, group: int, target: NodeId, batch: list[Message], port: str) -> None:
         if not batch:
