@@ -104,16 +104,20 @@ def test_a_record_that_contains_itself_is_not_written_again_and_again():
         spec.encode("", (chapter,), {}, LIMIT)
 
 
-class Note(pydantic.BaseModel):
+class Text(pydantic.BaseModel):
     text: str
+
+
+class Note(Text):
     about: Any = None
 
 
-def test_nor_is_a_model_whose_untyped_field_leads_back_to_it():
-    @oarlock.command
-    def write(self, note: Note) -> None: ...
+@pytest.mark.parametrize("annotation", [Note, Text])
+def test_nor_is_a_model_whose_untyped_field_leads_back_to_it(annotation):
+    def write(self, note): ...
 
-    spec, note = MethodSignature(write), Note(text="x" * 1000)
+    write.__annotations__ = {"note": annotation}
+    spec, note = MethodSignature(oarlock.command(write)), Note(text="x" * 1000)
     assert spec.encode("", (Note(text="", about={"text": note.text}),), {}, LIMIT)
     note.about = note
     with little_memory(), pytest.raises(oarlock.UsageError, match="Circular reference"):

@@ -58,10 +58,10 @@ _CAN_BOUND = _Attempts("text").encode(64) == encode_value("text")
 
 
 def encode_within(value: Any, limit: int, read_fields: Callable[[Any], Any] = fields_of) -> bytes | None:
-    """Return the same bytes as `encode_value`, or None if they would be more than `limit`.
+    """Encode a value like `encode_value`, or return None if that would take more than `limit` bytes.
 
     Args:
-        read_fields: Returns what is written for a Pydantic model.
+        read_fields: Returns what to write for a Pydantic model.
     """
     if _CAN_BOUND:
         encoded = _encode_in_steps(value, limit + _FRAME_BYTES, read_fields)

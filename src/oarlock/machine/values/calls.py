@@ -10,7 +10,7 @@ import inspect
 import operator
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from itertools import accumulate
 from types import GenericAlias
 from typing import Any
@@ -168,6 +168,13 @@ class MethodSignature(metaclass=Slotted):
         """Whether a parameter's type has classes with fields, without which a call has no tags."""
         return any(each.codec.tree.records for each in self._gates)
 
+    @cached_property
+    def _may_be_deep(self) -> bool:
+        trees = [
+            tree for each in self._gates for tree in (each.codec.tree, *with_subclasses(each.codec.tree))
+        ]
+        return any(each.has_untyped or each.is_recursive for each in trees)
+
     @property
     def is_outdated(self) -> bool:
         """Whether a subclass has been loaded or replaced since the types were described."""
@@ -205,7 +212,7 @@ class MethodSignature(metaclass=Slotted):
                 pass  # The gate raises a better error.
         args = self._positional(args, kwargs)
         if bytes_max:
-            check_arguments(self.qualname, args, bytes_max, any(map(Gate.may_be_deep, self._gates, args)))
+            check_arguments(self.qualname, args, bytes_max, self._may_be_deep)
         return self._encode_checked(name, args)
 
     def _encode_checked(self, name: str, args: tuple[Any, ...]) -> bytes:
