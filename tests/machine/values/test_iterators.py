@@ -1,85 +1,75 @@
-"""A model's field that can only be read once is refused, because it would arrive empty."""
+"""A model with a field that can only be read once is refused, because that field would arrive empty."""
 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable
-from typing import Any
+from dataclasses import dataclass
 
+import msgspec
 import pydantic
 import pytest
 
 import oarlock
 from oarlock.library.named.client.values import Values
 from oarlock.machine.values.calls import MethodSignature, decode_call
-from oarlock.machine.values.gate import Boundary, Gate
-from tests.library.remote.conftest import members as members
 
-ADVICE = "can only be read once.*annotate it as list"
+ADVICE = r"\.items into an iterator.*annotate it with list"
 
 
-class Basket(pydantic.BaseModel):
-    about: Any = None
+@dataclass
+class Lines:
+    amounts: Iterable[int]
 
 
-class Lazy(Basket):
+class Lazy(pydantic.BaseModel):
     items: Iterable[int]
 
 
 class Generated(pydantic.BaseModel):
-    items: Generator[int]
+    items: Generator[int] | None = None
 
 
-class Message(pydantic.BaseModel):
-    content: Iterable[int] | None = None
+class Nested(pydantic.BaseModel):
+    items: list[Lines]
 
 
-class Listed(Lazy):
-    @pydantic.field_validator("items")
-    @classmethod
-    def read(cls, items: Iterable[int]) -> list[int]:
-        return list(items)
+class Outer(pydantic.BaseModel):
+    inner: Lazy
 
 
-def encode(annotation, value):
+def signature(**annotations):
     def take(self, value): ...
 
-    take.__annotations__ = {"value": annotation}
-    return MethodSignature(oarlock.command(take)).encode("", (value,), {}, 1 << 20)
+    take.__annotations__ = annotations
+    return MethodSignature(oarlock.command(take))
 
 
-@pytest.mark.parametrize(("annotation", "model"), [(Lazy, Lazy), (Basket, Lazy), (Generated, Generated)])
-def test_an_argument_is_refused_and_keeps_its_items(annotation, model):
-    value = model(items=[1, 2])
-    with pytest.raises(oarlock.UsageError, match=ADVICE):
-        encode(dict[str, list[annotation]], {"key": [value]})
-    assert list(value.items) == [1, 2]
-
-
-def test_so_is_the_value_of_a_named_structure():
-    with pytest.raises(oarlock.UsageError, match=ADVICE):
-        Values(Lazy).encode(Lazy(items=[1, 2]), "baskets")
-
-
-@pytest.mark.parametrize("value", [Message(), Listed(items=[1, 2])])
-def test_a_field_that_holds_no_iterator_arrives(value):
-    [argument] = decode_call(encode(type(value), value)).arguments
-    assert Gate(type(value), Boundary.ARGUMENT, "").codec.decode(argument) == value
-
-
-class Shop(oarlock.StateMachine):
-    @oarlock.command
-    def fill(self) -> Generated:
-        return Generated(items=[1, 2])
-
-    @oarlock.query
-    def look(self) -> Generated:
-        return Generated(items=[1, 2])
-
-
-async def test_a_result_is_refused_in_the_member_and_in_a_client(members):
-    member = await members.start(kind=Shop)
-    for caller in (member, members.connect("a", Shop)):
-        with pytest.raises(oarlock.UsageError, match=f"ran, but.*{ADVICE}"):
-            await caller.submit(Shop.fill)
+@pytest.mark.parametrize("annotation", [Lazy, Generated, Nested, dict[str, Outer]])
+def test_it_is_refused_as_an_argument_a_result_and_a_named_value(annotation):
+    for place in ("value", "return"):
         with pytest.raises(oarlock.UsageError, match=ADVICE):
-            await caller.query(Shop.look)
+            signature(**{place: annotation})
+    with pytest.raises(oarlock.UsageError, match=ADVICE):
+        Values(annotation)
+
+
+def test_so_is_a_subclass_that_is_loaded_later():
+    class Basket(pydantic.BaseModel):
+        owner: str = ""
+
+    spec = signature(value=Basket)
+    assert spec.encode("", (Basket(),), {})
+
+    class LazyBasket(Basket):
+        items: Iterable[int]
+
+    with pytest.raises(oarlock.UsageError, match="LazyBasket"):
+        spec.encode("", (LazyBasket(items=[1, 2]),), {})
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "stored"), [(Iterable[int], [1], [1]), (Lines, Lines([1]), {"amounts": [1]})]
+)
+def test_outside_a_model_a_list_stays_a_list(annotation, value, stored):
+    [argument] = decode_call(signature(value=annotation).encode("", (value,), {})).arguments
+    assert msgspec.msgpack.decode(argument) == stored

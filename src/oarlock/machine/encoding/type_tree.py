@@ -248,6 +248,8 @@ def _unwrapped(annotation: Any) -> tuple[Any, tuple[Any, ...]]:
 
 def check(tree: Tree) -> None:
     """Raise `TypeError` if the values of a type cannot be decoded."""
+    for model in (each for each in tree.records if each.is_model):
+        _check_readable_twice(model)
     for each in tree.walk(into_models=False) if tree.native is None else ():
         if each.native is not None:
             continue
@@ -255,6 +257,16 @@ def check(tree: Tree) -> None:
             msgpack_decoder(each.annotation, from_fields)
         elif each.kind is Kind.CHOICE:
             msgpack_decoder(_without_records(each), from_fields)
+
+
+def _check_readable_twice(model: Tree) -> None:
+    """Refuse a field that Pydantic turns into an iterator. Its first encoding would leave it empty."""
+    for name, field in model.fields.values():
+        if any(each.cls in (abc.Iterable, abc.Generator) for each in field.walk(into_models=False)):
+            raise TypeError(
+                f"Pydantic turns {model.cls.__name__}.{name} into an iterator, which can only be read once: "
+                "annotate it with list instead of Iterable or Generator"
+            )
 
 
 def _without_records(choice: Tree) -> Any:

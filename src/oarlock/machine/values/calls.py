@@ -170,6 +170,7 @@ class MethodSignature(metaclass=Slotted):
 
     @cached_property
     def _may_be_deep(self) -> bool:
+        """Like `Gate.may_be_deep`, for any argument, and with the subclasses that are loaded by now."""
         trees = [
             tree for each in self._gates for tree in (each.codec.tree, *with_subclasses(each.codec.tree))
         ]

@@ -9,9 +9,9 @@ because `oarlock.machine.encoding.exactness` proves that they survive.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -23,7 +23,7 @@ from oarlock.machine.encoding.atoms import ATOMS, atoms_in
 from oarlock.machine.encoding.codec import Codec, with_text_dates
 from oarlock.machine.encoding.details import Details, details_of, with_details
 from oarlock.machine.encoding.exactness import Exactness, encode_exact
-from oarlock.machine.encoding.graph import Comparison, is_plainly_equal, reachable
+from oarlock.machine.encoding.graph import Comparison, is_plainly_equal
 from oarlock.machine.encoding.pydantic_models import Incomplete, encode_value
 from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.round_trip import may_lose_zones
@@ -39,10 +39,6 @@ from oarlock.machine.values.exemptions import exemption_test
 ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
 _PLAIN_RECORD = "copy its fields into a plain record, such as a dataclass"
-_ONE_SHOT = (
-    "it contains an iterator, which can only be read once: if a model's field is an `Iterable` or a "
-    "`Generator`, annotate it as list"
-)
 
 
 class Boundary(enum.Enum):
@@ -157,9 +153,6 @@ class Gate:
 
     def pass_inexact(self, value: Any) -> Passed:
         """Like `pass_`, without the attempt to prove the value exact."""
-        # Any encoding exhausts an iterator, and the comparison cannot see that its items are gone.
-        if self._refuses_iterators and any(isinstance(each, Iterator) for each in reachable([value])):
-            raise Rejected(_ONE_SHOT)
         # The encoder fails for a value that contains itself, at which the test would never end.
         encoded = _encode(value) if self._encodes_first else b""
         if self._is_exempt is None or self._is_exempt(value):
@@ -173,12 +166,6 @@ class Gate:
                 raise
             warn_once(self, f"{self._label} becomes plain data: {error}")
             return Passed(encoded, self._decode(self.codec.decode_untagged, encoded))
-
-    @cached_property
-    def _refuses_iterators(self) -> bool:
-        """Whether the type has a field whose value Pydantic replaces by an iterator, and may refuse it."""
-        records = [] if self._boundary is Boundary.ITEM else with_subclasses(self.codec.tree)
-        return any(each.cls in (Iterable, Generator) for record in records for each in record.walk())
 
     def _pass_compared(self, value: Any) -> Passed:
         passed = self._trip(value)
