@@ -11,6 +11,8 @@ import pytest
 
 import oarlock
 from oarlock.library.named.client.values import Values
+from oarlock.machine.encoding.codec import Codec
+from oarlock.machine.encoding.tags import TAG
 from oarlock.machine.values.calls import MethodSignature, decode_call
 
 ADVICE = r"\.items into an iterator.*annotate it with list"
@@ -63,8 +65,10 @@ def test_so_is_a_subclass_that_is_loaded_later():
     class LazyBasket(Basket):
         items: Iterable[int]
 
-    with pytest.raises(oarlock.UsageError, match="LazyBasket"):
+    with pytest.raises(oarlock.UsageError, match=ADVICE):
         spec.encode("", (LazyBasket(items=[1, 2]),), {})
+    with pytest.raises(msgspec.ValidationError, match=ADVICE):
+        Codec(Basket).decode(msgspec.msgpack.encode({TAG: "LazyBasket", "items": [1, 2]}))
 
 
 @pytest.mark.parametrize(

@@ -40,7 +40,7 @@ from oarlock.machine.encoding.records import Style
 from oarlock.machine.encoding.renames import with_current_names
 from oarlock.machine.encoding.spelling import folded
 from oarlock.machine.encoding.tags import COLLECTIONS, LITERALS, TAG, VALUE, named
-from oarlock.machine.encoding.type_tree import Kind, Tree, leaves_of, tree_of
+from oarlock.machine.encoding.type_tree import Kind, Tree, leaves_of, tree_of, why_not_stored
 
 ENCODED_TAG = encode_value(TAG)
 _DEPTH_MAX = 200
@@ -420,6 +420,8 @@ def _unknown(tree: Tree, name: str, path: str) -> ValidationError:
     if len(classes := [cls for each in records for cls in each.namesakes().get(name, ())]) > 1:
         first, second = (f"{each.__module__}.{each.__qualname__}" for each in classes[:2])
         return ValidationError(f"the tag {name} could mean {first} or {second}: rename the newer class")
+    if any(name in each.namesakes() and each.for_class(classes[0]) is None for each in records):
+        return ValidationError(f"the subclass {name} cannot be read, because {why_not_stored(classes[0])}")
     return ValidationError(
         f"the annotation has no class {name!r:.100}, and no such subclass is imported - at `{path}`"
     )

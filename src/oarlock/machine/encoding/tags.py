@@ -24,7 +24,7 @@ from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.pydantic_models import encode_value, fields_of, from_fields
 from oarlock.machine.encoding.records import Style
 from oarlock.machine.encoding.round_trip import is_plain
-from oarlock.machine.encoding.type_tree import Kind, Tree
+from oarlock.machine.encoding.type_tree import Kind, Tree, why_not_stored
 
 TAG = "oarlock/class"
 """The key of a tag. It cannot be the name of a field."""
@@ -182,7 +182,7 @@ class Tagger:
         if (tree, cls) not in self._named:
             own, name, base = tree.for_class(cls), cls.__name__, tree.cls.__name__
             if own is None:
-                raise UnknownClass(f"{name} would become {base}: a type of its fields cannot be stored")
+                raise UnknownClass(f"{name} would become {base}: {why_not_stored(cls)}")
             if tree.subclasses().get(name) is not cls:
                 raise UnknownClass(
                     f"{name} would become {base}: annotate it as {name}, or give it a name of its own"

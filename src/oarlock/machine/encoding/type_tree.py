@@ -166,6 +166,15 @@ def _tree_of_subclass(cls: Any, arguments: tuple[Any, ...] = ()) -> Tree | None:
     return tree if tree.kind is Kind.RECORD else None
 
 
+def why_not_stored(cls: type) -> str:
+    """Return the reason why `Tree.for_class` has no type for a subclass."""
+    try:
+        check(tree_of(cls))
+    except TypeError as error:
+        return f"a type of its fields cannot be stored: {error}"
+    return "a type of its fields cannot be stored"
+
+
 _plain_subclass = lru_cache(_SUBCLASSES_KEPT)(_tree_of_subclass)
 """The methods of a class share these trees, because a base class may have hundreds of subclasses."""
 
