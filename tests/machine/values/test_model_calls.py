@@ -1,5 +1,6 @@
 """The short way for calls with models has the same bytes and values as the general one."""
 
+import gc
 from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -72,6 +73,15 @@ def test_a_stamped_call_has_its_details_and_only_counts_in_its_tenure(order: Ord
     assert described(kept) == described(decoded) == described([1.0, order])
     assert kept[1].lines is not decoded[1].lines
     assert decode(with_stamp(encode_in_session(call, 1, 2, 1), stamp), LEVEL) is None
+
+
+@pytest.mark.parametrize(("threshold", "kept"), [(2000, 125), (20_000, 1250), (10**6, 2048), (0, 2048)])
+def test_as_many_copies_wait_as_the_collector_tolerates(monkeypatch, threshold: int, kept: int) -> None:
+    monkeypatch.setattr(gc, "get_threshold", lambda: (threshold, 10, 10))
+    spec, _ = busy_member()
+    for weight in range(3000):
+        spec.encode("", (float(weight), Order()), {})
+    assert len(spec._model_calls._kept) == kept
 
 
 def test_a_violated_constraint_is_refused_before_the_call_is_logged() -> None:
