@@ -16,7 +16,7 @@ from oarlock.node import healing, lobby, node, parting, planning
 from oarlock.node.instance import MemberInstance
 from oarlock.runtime import own_entry, recovery
 from tests.library.fleet import Counter, fleet_in
-from tests.polling import PATIENCE, until
+from tests.polling import PATIENCE, comes_true, until
 
 pytestmark = pytest.mark.slow
 
@@ -273,7 +273,8 @@ async def test_a_dead_voter_without_a_successor_does_not_block_a_switch_of_versi
     follower = fleet["b" if await fleet.leader() == "a" else "a"]
     if not is_automatic:
         await until(lambda: len(follower._access.started().gone) == 1)
-        assert await follower.upgrade() == 2
+        # The restart has also begun a switch of builds, which makes an upgrade void until it is over.
+        assert await comes_true(follower.upgrade, oarlock.Busy) == 2
     await until(lambda: follower.status().machine.version == 2)
     assert fleet.voters("a") == "abc"
 
