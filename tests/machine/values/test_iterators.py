@@ -47,7 +47,7 @@ def signature(**annotations):
 
 
 @pytest.mark.parametrize("annotation", [Lazy, Generated, Nested, dict[str, Outer]])
-def test_it_is_refused_as_an_argument_a_result_and_a_named_value(annotation):
+def test_a_model_with_an_iterator_is_refused_as_an_argument_a_result_and_a_named_value(annotation):
     for place in ("value", "return"):
         with pytest.raises(oarlock.UsageError, match=ADVICE):
             signature(**{place: annotation})
@@ -55,7 +55,7 @@ def test_it_is_refused_as_an_argument_a_result_and_a_named_value(annotation):
         Values(annotation)
 
 
-def test_so_is_a_subclass_that_is_loaded_later():
+def test_a_subclass_with_an_iterator_is_refused_if_it_is_loaded_later():
     class Basket(pydantic.BaseModel):
         owner: str = ""
 

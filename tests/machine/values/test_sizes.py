@@ -113,7 +113,7 @@ class Note(Text):
 
 
 @pytest.mark.parametrize("annotation", [Note, Text])
-def test_nor_is_a_model_whose_untyped_field_leads_back_to_it(annotation):
+def test_a_model_whose_untyped_field_leads_back_to_it_is_refused_with_little_memory(annotation):
     def write(self, note): ...
 
     write.__annotations__ = {"note": annotation}
@@ -124,7 +124,7 @@ def test_nor_is_a_model_whose_untyped_field_leads_back_to_it(annotation):
         spec.encode("", (note,), {}, LIMIT)
 
 
-def test_nor_is_plain_data_that_contains_itself():
+def test_plain_data_that_contains_itself_is_refused_with_little_memory():
     @oarlock.command
     def write(self, lines: Any) -> None: ...
 
