@@ -57,12 +57,14 @@ class Proof(msgspec.Struct, eq=False):
         objects: The records and mutable containers, beginning with the outermost.
         has_offsets: Whether a datetime outside a model keeps its UTC offset only if it is stored as text.
         has_integers_as_floats: Whether decoding turns an integer into the equal float.
+        room: How many more items of containers the pass may visit.
     """
 
     details: Details | None = None
     objects: list[Any] = []
     has_offsets: bool = False
     has_integers_as_floats: bool = False
+    room: float = math.inf
 
 
 class _Unproven(Exception):
@@ -120,9 +122,9 @@ class Exactness:
         """Like `Tree.native`, for the encoding of an exact value."""
         return msgpack_decoder(self._tree.annotation, load_exact).decode
 
-    def prove(self, value: Any) -> Proof | None:
-        """Return the proof that a value is exact, or None if there is none."""
-        proof, (classes, check, _) = Proof(), self._compiled.root
+    def prove(self, value: Any, items_max: float = math.inf) -> Proof | None:
+        """Return the proof that a value is exact, or None if there is none, or if it has too many items."""
+        proof, (classes, check, _) = Proof(room=items_max), self._compiled.root
         if type(value) in classes:
             return proof
         try:
@@ -300,6 +302,9 @@ def _is_key(tree: Tree, in_model: bool) -> bool:
 
 def _check_all(rule: _Rule, items: Collection[Any], proof: Proof) -> _ByPlace:
     classes, check, check_columns = rule
+    proof.room -= len(items)
+    if proof.room < 0:
+        raise _Unproven
     if classes and classes.issuperset(map(type, items)):
         return {}
     if check_columns is not None and len(items) >= ROWS_MIN:
@@ -343,6 +348,8 @@ def _items(cls: Any, item: _Rule) -> _Rule:
         if is_mutable:
             proof.objects += values
         starts = [0, *accumulate(map(len, values))]
+        if starts[-1] > proof.room:
+            raise _Unproven
         inner: dict[int, dict[str | int, Details]] = defaultdict(dict)
         for position, details in _check_all(item, [*chain.from_iterable(values)], proof).items():
             place = bisect_right(starts, position) - 1

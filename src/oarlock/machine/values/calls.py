@@ -212,12 +212,7 @@ class MethodSignature(metaclass=Slotted):
             except ENCODE_ERRORS:
                 pass  # The gate raises a better error.
         args = self._positional(args, kwargs)
-        if bytes_max:
-            check_arguments(self.qualname, args, bytes_max, self._may_be_deep)
-        return self._encode_checked(name, args)
-
-    def _encode_checked(self, name: str, args: tuple[Any, ...]) -> bytes:
-        passed = self._pass(args)
+        passed = self._pass(args, bytes_max)
         if not self._watched_calls and (data := self._encode_exact(name, passed)):
             return data
         models = None if self._watched_calls or len(args) < len(self.names) else self._model_calls
@@ -271,11 +266,20 @@ class MethodSignature(metaclass=Slotted):
         """Whether a dictionary in the place of an object has keys that every member is to ignore."""
         return any(each.is_built for each in passed) and next(self.unknown_fields(raw), None) is not None
 
-    def _pass(self, args: tuple[Any, ...]) -> list[Passed]:
-        """Send arguments through their gates. Raises `UsageError`."""
+    def _pass(self, args: tuple[Any, ...], bytes_max: int = 0) -> list[Passed]:
+        """Send arguments through their gates. Raises `UsageError`. See `encode` for `bytes_max`."""
         passed: list[Passed] = []
         try:
-            passed.extend(map(Gate.pass_, self._gates, args))
+            for value in args:
+                gate = self._gates[len(passed)]
+                if bytes_max and type(value) not in gate.atoms:
+                    # Measuring a small model would take a fifth as long as passing it.
+                    if small := gate.pass_exact(value, bytes_max=bytes_max):
+                        passed.append(small)
+                        continue
+                    check_arguments(self.qualname, args, bytes_max, self._may_be_deep)
+                    bytes_max = 0
+                passed.append(gate.pass_(value))
         except Rejected as error:
             name, is_mismatch = self.names[len(passed)], isinstance(error, Mismatched)
             raise argument_error(self.qualname, name, str(error), is_mismatch=is_mismatch) from None

@@ -9,6 +9,7 @@ because `oarlock.machine.encoding.exactness` proves that they survive.
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -39,6 +40,8 @@ from oarlock.machine.values.exemptions import exemption_test
 ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
 _PLAIN_RECORD = "copy its fields into a plain record, such as a dataclass"
+_QUICK_ITEMS_MAX = 4096
+"""An exact value with so many items passes in a few milliseconds."""
 
 
 class Boundary(enum.Enum):
@@ -131,19 +134,26 @@ class Gate:
             return Passed(_encode(value), value)
         return self.pass_exact(value) or self.pass_inexact(value)
 
-    def pass_exact(self, value: Any, plain: bytes = b"", *, decodes: bool = True) -> Passed | None:
+    def pass_exact(
+        self, value: Any, plain: bytes = b"", *, decodes: bool = True, bytes_max: int = 0
+    ) -> Passed | None:
         """Encode a value if it is exact and valid. Otherwise, return None.
 
         Args:
             plain: The plain encoding of the value, if it is known.
             decodes: If False, `Passed.received` may be missing, and only the receiver checks constraints.
+            bytes_max: Unless it is 0, a value that is larger, or that has many items, is given up early.
         """
-        if self._is_exempt is None or self.codec.is_extended or not (proof := self.exactness.prove(value)):
+        if self._is_exempt is None or self.codec.is_extended:
+            return None
+        if not (proof := self.exactness.prove(value, _QUICK_ITEMS_MAX if bytes_max else math.inf)):
             return None
         if plain and not (decodes or proof.has_offsets):
             return Passed(plain, None, proof.details, is_exact=True)
         try:
             encoded = with_text_dates(value) if proof.has_offsets else plain or encode_exact(value)
+            if 0 < bytes_max < len(encoded):
+                return None
             received = self.validated(self.exactness.decode(encoded))
         except (*ENCODE_ERRORS, *DECODE_ERRORS):
             return None

@@ -36,7 +36,7 @@ def _written_fields(unknown: object) -> dict[str, Any] | None:
 
 
 _encode_roughly = Encoder(enc_hook=_written_fields).encode
-"""Runs none of Pydantic's code, and so adds little to a small call."""
+"""Runs none of Pydantic's code, and so adds little to a call."""
 
 
 def check_arguments(qualname: str, args: tuple[Any, ...], bytes_max: int, may_be_deep: bool = False) -> None:
