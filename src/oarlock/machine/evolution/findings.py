@@ -100,7 +100,7 @@ def load_stored(
             return second._replace(kept=None if second.changed else first.changed[0])
     if not keeps and any(each.cause is Cause.CHANGED for each in first.changed):
         # The caller accepts such a change, but it may hide a worse one, as when the keys "1" and "01" merge.
-        again = _encoding_of(codec, first.value, memoryview(stored.encoded))
+        again = _encoding_of(codec, first.value, bytes(stored.encoded))
         hidden = misread_numbers(codec.tree, decode_plain(stored.encoded), again)
         return first._replace(changed=[*filterfalse(is_harmless, hidden), *first.changed])
     return first
@@ -139,7 +139,7 @@ def _attempt(
 
 
 def _examine(codec: Codec, stored: Stored, value: Any) -> Findings:
-    encoded = memoryview(stored.encoded)
+    encoded = bytes(stored.encoded)  # A `memoryview` would be compared one byte at a time.
     if (again := _encoding_of(codec, value, encoded)) == encoded:
         return Findings(value, [], [], is_exact=not codec.is_extended)
     losses = _losses(codec, stored.encoded, again, value)
@@ -163,7 +163,7 @@ def _losses(codec: Codec, encoded: bytes | Raw, again: bytes, value: Any) -> lis
     return losses_in(Versions(place_of(codec.tree), decode_plain(encoded), plain, value))
 
 
-def _encoding_of(codec: Codec, value: Any, stored: memoryview) -> bytes:
+def _encoding_of(codec: Codec, value: Any, stored: bytes) -> bytes:
     """Encode a value in the form that most resembles the stored one, or return b"" if it has no encoding."""
     try:
         again = _encode(form := codec.tagged(value))
@@ -173,7 +173,7 @@ def _encoding_of(codec: Codec, value: Any, stored: memoryview) -> bytes:
         return b""
     if again != stored and may_lose_zones(again):
         with suppress(TypeError):  # Records are keys.
-            if (text := with_text_dates(form)) == stored or not may_lose_zones(bytes(stored)):
+            if (text := with_text_dates(form)) == stored or not may_lose_zones(stored):
                 return text
     return again
 

@@ -49,7 +49,7 @@ def placed(
     """
     if details is None or not (details.inner or details.order):
         return details
-    if fits(details, decoded) and (is_exact or _encoding_of(decoded) == memoryview(encoded)):
+    if fits(details, decoded) and (is_exact or _encoding_of(decoded) == bytes(encoded)):
         return details  # the usual case, in which the class has not changed
     found = replace(details)
     left = [_Level(found, decoded, encoded, False)]
