@@ -16,6 +16,7 @@ from oarlock.library.remote.json_calls import call_with_json
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.ports import Command
 from oarlock.machine.values.calls import MethodSignature, encode_call
+from oarlock.machine.values.gate import Boundary, Gate
 from oarlock.machine.values.sizes import check_arguments
 from tests.library.remote.conftest import members as members
 from tests.polling import PATIENCE
@@ -66,6 +67,40 @@ class Page(pydantic.BaseModel):
     @cached_property
     def book(self) -> list[Page]:
         return [self]
+
+
+class Shelf(pydantic.BaseModel):
+    title: str = ""
+    rows: list[list[int]] = []
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        pytest.param({"title": "x" * 3 * LIMIT}, id="one long text"),
+        pytest.param({"rows": [[0] * 3 * LIMIT]}, id="one long list"),
+        pytest.param({"rows": [[0] * LIMIT for _ in range(10)]}, id="a column of lists"),
+    ],
+)
+def test_an_exact_argument_is_measured_unless_it_is_small(fields):
+    @oarlock.command
+    def swap(self, first: Shelf, second: Shelf) -> None: ...
+
+    spec, large = MethodSignature(swap), Shelf(**fields)
+    for args in ((large, Shelf()), (Shelf(), large)):
+        with pytest.raises(oarlock.UsageError, match=TOO_LARGE):
+            spec.encode("", args, {}, LIMIT)
+        assert spec.encode("", args, {}, 100 * LIMIT) == spec.encode("", args, {})
+
+
+@pytest.mark.parametrize("rows", [1, 10])
+def test_the_proof_of_an_argument_with_many_items_ends_early(rows):
+    gate = Gate(list[list[Line]], Boundary.ARGUMENT, "")
+    lines = [[Line(number) for number in range(60_000 // rows)] for _ in range(rows)]
+    assert gate.pass_exact([[Line(1)]], bytes_max=LIMIT)
+    with little_memory():
+        assert gate.pass_exact(lines, bytes_max=1 << 30) is None
+    assert gate.pass_exact(lines)
 
 
 @dataclass
