@@ -29,7 +29,7 @@ class MovingTransport(SimTransport):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._own_urls: tuple[str, ...] = ()
-        self._listed: dict[NodeId, list[str]] = {}
+        self._listed: dict[NodeId, tuple[str, ...]] = {}
         self._announced: dict[NodeId, list[str]] = {}
         self._links: dict[NodeId, str] = {}
         """The host of each connected peer."""
@@ -40,8 +40,8 @@ class MovingTransport(SimTransport):
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         urls = {each.id: each.peer_urls for each in members}
         self._own_urls = urls.pop(self.node_id, ()) or self._own_urls
-        self._members[group] = {peer: tuple(map(host_at, urls[peer])) for peer in urls}
-        before, self._listed = self._listed, {peer: [*map(host_at, urls[peer])] for peer in urls}
+        self._members[group] = listed = {peer: tuple(map(host_at, urls[peer])) for peer in urls}
+        before, self._listed = self._listed, listed
         self._links = {peer: host for peer, host in self._links.items() if host in self._addresses(peer)}
         for peer, hosts in self._listed.items():
             if hosts != before.get(peer):
