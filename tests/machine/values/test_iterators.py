@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
+from typing import Any
 
 import msgspec
 import pydantic
@@ -39,6 +40,15 @@ class Outer(pydantic.BaseModel):
     inner: Lazy
 
 
+class Open(pydantic.BaseModel, extra="allow"):
+    __pydantic_extra__: dict[str, Iterable[int]]
+
+
+class Untyped(pydantic.BaseModel):
+    items: Any
+    _numbers: Any = pydantic.PrivateAttr(default_factory=lambda: iter([1]))
+
+
 def signature(**annotations):
     def take(self, value): ...
 
@@ -53,6 +63,25 @@ def test_a_model_with_an_iterator_is_refused_as_an_argument_a_result_and_a_named
             signature(**{place: annotation})
     with pytest.raises(oarlock.UsageError, match=ADVICE):
         Values(annotation)
+
+
+def test_a_model_whose_extra_fields_are_iterators_is_refused():
+    with pytest.raises(oarlock.UsageError, match=r"Open\.__pydantic_extra__ into an iterator"):
+        signature(value=Open)
+
+
+@pytest.mark.parametrize("annotation", [Any, dict[str, Any]])
+@pytest.mark.parametrize("model", [Lazy, Open, Untyped])
+def test_an_untyped_result_with_an_iterator_is_refused_although_the_command_has_run(annotation, model):
+    spec = signature(**{"return": annotation})
+
+    def remote_copy(result):
+        return spec.results.decode(spec.results.encode_for(spec.shape, result))
+
+    for copy in (spec.results.copy, remote_copy):
+        with pytest.raises(oarlock.UsageError, match=r"ran, but.*can only be read once"):
+            copy({"key": [Lines([model(items=iter([1, 2]))])]})
+        assert copy({"key": Untyped(items=[1, 2])}) == {"key": {"items": [1, 2]}}
 
 
 def test_a_subclass_with_an_iterator_is_refused_if_it_is_loaded_later():

@@ -270,7 +270,10 @@ def check(tree: Tree) -> None:
 
 def _check_readable_twice(model: Tree) -> None:
     """Refuse a field that Pydantic turns into an iterator. Its first encoding would leave it empty."""
-    for name, field in model.fields.values():
+    fields = [*model.fields.values()]
+    if extras := getattr(model.cls, "__pydantic_extra_info__", None):
+        fields.append(("__pydantic_extra__", tree_of(extras.annotation)))
+    for name, field in fields:
         if any(each.cls in (abc.Iterable, abc.Generator) for each in field.walk(into_models=False)):
             raise TypeError(
                 f"Pydantic turns {model.cls.__name__}.{name} into an iterator, which can only be read once: "

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import enum
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -24,12 +24,13 @@ from oarlock.machine.encoding.atoms import ATOMS, atoms_in
 from oarlock.machine.encoding.codec import Codec, with_text_dates
 from oarlock.machine.encoding.details import Details, details_of, with_details
 from oarlock.machine.encoding.exactness import Exactness, encode_exact
-from oarlock.machine.encoding.graph import Comparison, is_plainly_equal
+from oarlock.machine.encoding.graph import Comparison, attributes, children, is_plainly_equal, reachable
 from oarlock.machine.encoding.pydantic_models import Incomplete, encode_value
 from oarlock.machine.encoding.reader import Reader
+from oarlock.machine.encoding.records import style_of
 from oarlock.machine.encoding.round_trip import may_lose_zones
 from oarlock.machine.encoding.rows import plain_class
-from oarlock.machine.encoding.tags import UnknownClass
+from oarlock.machine.encoding.tags import SEQUENCES, UnknownClass
 from oarlock.machine.encoding.type_tree import with_subclasses
 from oarlock.machine.encoding.warnings import warn_once
 from oarlock.machine.evolution.schema import Schema
@@ -174,6 +175,7 @@ class Gate:
         except (Rejected, TypeError, AttributeError) as error:
             if not self._never_refuses:
                 raise
+            _refuse_iterators(value)
             warn_once(self, f"{self._label} becomes plain data: {error}")
             return Passed(encoded, self._decode(self.codec.decode_untagged, encoded))
 
@@ -191,6 +193,8 @@ class Gate:
         if changes:
             raise Rejected(str(changes[0]))
         if conversions.noted:
+            if self._boundary is Boundary.RESULT:
+                _refuse_iterators(value)
             warn_once(self, f"{self._label}: {conversions.noted[0]}")
         return (
             self._once(replace(passed, is_built=True), bool(conversions.noted))
@@ -363,6 +367,19 @@ class Gate:
 
 def _incomparable(error: Exception) -> Rejected:
     return Rejected(f"it cannot be compared with its copy ({error!r:.200}): {_PLAIN_RECORD}")
+
+
+def _refuse_iterators(result: Any) -> None:
+    """Raise `Rejected` if a result that becomes plain data holds an iterator, which an encoding empties."""
+    if any(isinstance(each, Iterator) for each in reachable([result], _encoded_parts)):
+        raise Rejected("a model in it holds an iterator, which can only be read once: use a list instead")
+
+
+def _encoded_parts(value: Any) -> Iterable[Any]:
+    if isinstance(value, (dict, *SEQUENCES)):
+        return children(value)
+    named = attributes(value) if style_of(type(value)) else {}
+    return [each for name, each in named.items() if not name.startswith("_")]
 
 
 def _concerns_dates(change: Change) -> bool:
