@@ -15,7 +15,7 @@ import pytest
 import oarlock
 import oarlock.sync
 from oarlock.batteries import Queue
-from oarlock.library.deployment import deployment
+from oarlock.library.deployment import deployment, peer_link
 from oarlock.library.member.admin_requests import send_request
 from oarlock.monitoring.doctor import diagnose
 from oarlock.runtime.status import Status
@@ -248,6 +248,24 @@ async def test_errors_health_and_doctor_name_the_build_that_has_to_run_once_more
     await shops.deploy("a", Shop)
     await shops.deploy("a", NewShop)
     assert await shops["a"].query(Shop.sold) == [(1, "Shop")]
+
+
+@pytest.mark.parametrize("is_command", [False, True])
+async def test_a_call_does_not_wait_for_the_greeting_of_a_member_that_has_stopped(
+    shops: Shops, monkeypatch, is_command: bool
+) -> None:
+    canary, dialed = await shops.with_canary(), []
+    monkeypatch.setattr(peer_link, "_GREETING_SECONDS", 10 * PATIENCE)
+    await canary.submit(Shop.sell, 1)
+    tunnels = canary._access._components.builds._tunnels
+    with monkeypatch.context() as patched:
+        patched.setattr(tunnels, "open", lambda peer, protocol: dialed.append(peer))
+        for each in tunnels._ends.values():
+            each.abort()
+        call = asyncio.ensure_future(canary.submit(Shop.sell, 2) if is_command else canary.query(Shop.sold))
+        await until(lambda: dialed)
+    await shops.stop(next(name for name in "bc" if shops[name]._access.running().node_id == dialed[-1]))
+    assert await call == ("Shop" if is_command else [(1, "Shop")])
 
 
 async def test_a_member_that_is_only_silent_is_named_and_not_overruled(shops: Shops, monkeypatch) -> None:

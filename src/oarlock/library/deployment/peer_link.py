@@ -45,6 +45,8 @@ class PeerLink(Link):
         super().__init__(any_imported, seen)
         self._roster, self._tunnels, self._obstacle = roster, tunnels, obstacle
         self._server = NOBODY
+        self._opened: Channel | None = None
+        """The channel to the server, which only becomes `channel` with the server's greeting."""
         self._commands, self._best_at = 0, self.time()
         self._has_refused = False
         """Whether the server has refused a command since the last update, so that its report is outdated."""
@@ -63,8 +65,9 @@ class PeerLink(Link):
         # A retry would get the cached outcome of a failed command, which may lack the exception's class.
         has_drained = not self._commands or self.time() > self._best_at + _DRAIN_SECONDS
         is_gone = self._server not in self._roster.reports
-        if self.channel is not None and (is_gone or (self._has_better_server and has_drained)):
-            self._disconnected(self.channel)
+        may_turn = self._has_better_server and (has_drained or self.channel is None)
+        if self._opened is not None and (is_gone or may_turn):
+            self._disconnected(self._opened)
         self._has_refused = False
         self._line.wake()
 
@@ -79,13 +82,14 @@ class PeerLink(Link):
             self._reject(Stopped("the replica is stopping"))
 
     async def _use_server(self) -> None:
-        channel = Channel(frame(0, Connect(OLDEST_VERSION, VERSION)), self._on_notice)
+        channel = self._opened = Channel(frame(0, Connect(OLDEST_VERSION, VERSION)), self._on_notice)
         try:
             self._tunnels.open(self._server, channel)
             await asyncio.wait([channel.closed], timeout=_GREETING_SECONDS)
             if self.channel is channel:
                 await asyncio.wait([channel.closed])
         finally:
+            self._opened = None
             self._disconnected(channel)
 
     def _on_notice(self, channel: Channel, notice: object) -> None:
