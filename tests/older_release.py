@@ -13,6 +13,7 @@ import pytest
 from oarlock.host.unix import fcntl
 from tests import tiers
 
+RELEASE_0_11 = "76a1b4c3"
 RELEASE_0_10 = "4292c74d"
 RELEASE_0_9 = "7b6d7568"
 RELEASE_0_8 = "58725c99"
@@ -35,8 +36,8 @@ FORMER_RELEASES = (
     pytest.param(RELEASE_0_9, id="0.9"),
 )
 """The releases that are no peers of today's, but whose data opens."""
-PEER_RELEASES = (pytest.param(RELEASE_0_10, id="0.10"),)
-"""The release whose members, clients and workers work with today's, as a parameter of a test or a fixture."""
+PEER_RELEASES = (pytest.param(RELEASE_0_10, id="0.10"), pytest.param(RELEASE_0_11, id="0.11"))
+"""The releases whose members, clients and workers work with today's, as a parameter of a test or a fixture."""
 _ROOT = Path(__file__).parents[1]
 
 

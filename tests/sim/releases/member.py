@@ -63,7 +63,7 @@ class MixedMember(SimMember):
             open_store = partial(before("server.kv").Store.open, map_bytes=MAP_BYTES)
             machine = self._store = self._store_manager.open(directory, open_store)
         else:
-            machine = before("machine").MachineAdapter(before("vault").Vault())
+            machine = before("machine.adapter").MachineAdapter(before("vault").Vault())
         self.machine = self.observer.watch(self, View(machine))
         parts.callback(self._close_machine)
         return self.machine
