@@ -37,7 +37,7 @@ FORMER_RELEASES = (
 )
 """The releases that are no peers of today's, but whose data opens."""
 PEER_RELEASES = (pytest.param(RELEASE_0_10, id="0.10"), pytest.param(RELEASE_0_11, id="0.11"))
-"""The releases whose members, clients and workers work with today's, as a parameter of a test or a fixture."""
+"""The releases whose members, clients and workers work with today's, as parameters of a test or a fixture."""
 _ROOT = Path(__file__).parents[1]
 
 

@@ -250,22 +250,36 @@ async def test_errors_health_and_doctor_name_the_build_that_has_to_run_once_more
     assert await shops["a"].query(Shop.sold) == [(1, "Shop")]
 
 
-@pytest.mark.parametrize("is_command", [False, True])
-async def test_a_call_does_not_wait_for_the_greeting_of_a_member_that_has_stopped(
-    shops: Shops, monkeypatch, is_command: bool
-) -> None:
+async def call_without_greeting(shops: Shops, monkeypatch, call) -> tuple[asyncio.Future[Any], str]:
+    """Start a call of a canary, and return it with the name of a server that will never greet its link."""
     canary, dialed = await shops.with_canary(), []
     monkeypatch.setattr(peer_link, "_GREETING_SECONDS", 10 * PATIENCE)
+    monkeypatch.setattr(peer_link, "_DRAIN_SECONDS", 10 * PATIENCE)
     await canary.submit(Shop.sell, 1)
     tunnels = canary._access._components.builds._tunnels
     with monkeypatch.context() as patched:
         patched.setattr(tunnels, "open", lambda peer, protocol: dialed.append(peer))
         for each in tunnels._ends.values():
             each.abort()
-        call = asyncio.ensure_future(canary.submit(Shop.sell, 2) if is_command else canary.query(Shop.sold))
+        started = asyncio.ensure_future(call(canary))
         await until(lambda: dialed)
-    await shops.stop(next(name for name in "bc" if shops[name]._access.running().node_id == dialed[-1]))
-    assert await call == ("Shop" if is_command else [(1, "Shop")])
+    return started, next(name for name in "bc" if shops[name]._access.running().node_id == dialed[-1])
+
+
+async def test_a_call_does_not_wait_for_the_greeting_of_a_stopped_member(shops: Shops, monkeypatch) -> None:
+    sold, server = await call_without_greeting(shops, monkeypatch, lambda canary: canary.query(Shop.sold))
+    await shops.stop(server)
+    assert await sold == [(1, "Shop")]
+
+
+async def test_a_command_turns_from_a_leaving_member_that_has_not_greeted(shops: Shops, monkeypatch) -> None:
+    opening, server = await call_without_greeting(shops, monkeypatch, lambda canary: canary.session())
+    access = shops[server]._access
+    async with (
+        access._components.builds.removing([access.running().node_id], PATIENCE),
+        await opening as session,
+    ):
+        assert await session.submit(Shop.sell, 2) == "Shop"
 
 
 async def test_a_member_that_is_only_silent_is_named_and_not_overruled(shops: Shops, monkeypatch) -> None:
