@@ -93,6 +93,24 @@ def test_an_exact_argument_is_measured_unless_it_is_small(fields):
         assert spec.encode("", args, {}, 100 * LIMIT) == spec.encode("", args, {})
 
 
+def test_a_long_text_beside_a_small_model_is_measured():
+    @oarlock.command
+    def put(self, text: str, shelf: Shelf) -> None: ...
+
+    with pytest.raises(oarlock.UsageError, match=TOO_LARGE):
+        MethodSignature(put).encode("", ("x" * 3 * LIMIT, Shelf()), {}, LIMIT)
+
+
+def test_untyped_data_that_repeats_a_text_is_refused_with_little_memory():
+    @oarlock.command
+    def write(self, lines: Any) -> None: ...
+
+    spec, lines = MethodSignature(write), ["x" * 1000] * 1000
+    assert spec.encode("", (lines[:1],), {}, LIMIT)
+    with little_memory(), pytest.raises(oarlock.UsageError, match=TOO_LARGE):
+        spec.encode("", (lines,), {}, LIMIT)
+
+
 @pytest.mark.parametrize("rows", [1, 10])
 def test_the_proof_of_an_argument_with_many_items_ends_early(rows):
     gate = Gate(list[list[Line]], Boundary.ARGUMENT, "")
