@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
+from itertools import count
 from typing import Any
 
 import msgspec
@@ -49,6 +50,28 @@ class Untyped(pydantic.BaseModel):
     _numbers: Any = pydantic.PrivateAttr(default_factory=lambda: iter([1]))
 
 
+class Carrier(pydantic.BaseModel, extra="allow"):
+    __pydantic_extra__: dict[str, Carrier | Lazy]
+
+
+class Loose(pydantic.BaseModel, extra="allow"):
+    ids: Any = pydantic.Field(default_factory=count, exclude=True)
+
+
+@dataclass
+class Cursor:
+    _page: Any
+
+    def __post_init__(self):
+        self.ids = count()
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        return next(self.ids)
+
+
 def signature(**annotations):
     def take(self, value): ...
 
@@ -56,7 +79,7 @@ def signature(**annotations):
     return MethodSignature(oarlock.command(take))
 
 
-@pytest.mark.parametrize("annotation", [Lazy, Generated, Nested, dict[str, Outer]])
+@pytest.mark.parametrize("annotation", [Lazy, Generated, Nested, dict[str, Outer], Carrier])
 def test_a_model_with_an_iterator_is_refused_as_an_argument_a_result_and_a_named_value(annotation):
     for place in ("value", "return"):
         with pytest.raises(oarlock.UsageError, match=ADVICE):
@@ -82,6 +105,14 @@ def test_an_untyped_result_with_an_iterator_is_refused_although_the_command_has_
         with pytest.raises(oarlock.UsageError, match=r"ran, but.*can only be read once"):
             copy({"key": [Lines([model(items=iter([1, 2]))])]})
         assert copy({"key": Untyped(items=[1, 2])}) == {"key": {"items": [1, 2]}}
+
+
+def test_only_an_iterator_that_is_written_makes_an_untyped_result_fail():
+    copy = signature().results.copy
+    assert copy([Loose(size=1), Cursor(2)]) == [{"size": 1}, {"_page": 2}]
+    for result in (Loose(_items=iter([1])), Cursor(Lazy(items=[1]))):
+        with pytest.raises(oarlock.UsageError, match="can only be read once"):
+            copy(result)
 
 
 def test_a_subclass_with_an_iterator_is_refused_if_it_is_loaded_later():

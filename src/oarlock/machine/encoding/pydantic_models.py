@@ -50,6 +50,13 @@ def _is_ordinary(model: Any) -> bool:
     return hasattr(model, "__pydantic_fields__") and not (has_methods or may_have_tables(model))
 
 
+@lru_cache(1024)
+def written_names(cls: type) -> frozenset[str]:
+    """Return the fields of a model that are not excluded. Any other class has none."""
+    fields = getattr(cls, "__pydantic_fields__", {})
+    return frozenset(name for name, field in fields.items() if not field.exclude)
+
+
 def is_serialized(model: Any, name: str) -> bool:
     """Whether the application's code encodes a field of a model, or the whole model if the name is ""."""
     decorators = model.__pydantic_decorators__

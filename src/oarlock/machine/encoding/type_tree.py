@@ -257,8 +257,7 @@ def _unwrapped(annotation: Any) -> tuple[Any, tuple[Any, ...]]:
 
 def check(tree: Tree) -> None:
     """Raise `TypeError` if the values of a type cannot be decoded."""
-    for model in (each for each in tree.records if each.is_model):
-        _check_readable_twice(model)
+    _check_readable_twice(tree, set())
     for each in tree.walk(into_models=False) if tree.native is None else ():
         if each.native is not None:
             continue
@@ -268,17 +267,24 @@ def check(tree: Tree) -> None:
             msgpack_decoder(_without_records(each), from_fields)
 
 
-def _check_readable_twice(model: Tree) -> None:
-    """Refuse a field that Pydantic turns into an iterator. Its first encoding would leave it empty."""
-    fields = [*model.fields.values()]
-    if extras := getattr(model.cls, "__pydantic_extra_info__", None):
-        fields.append(("__pydantic_extra__", tree_of(extras.annotation)))
-    for name, field in fields:
-        if any(each.cls in (abc.Iterable, abc.Generator) for each in field.walk(into_models=False)):
-            raise TypeError(
-                f"Pydantic turns {model.cls.__name__}.{name} into an iterator, which can only be read once: "
-                "annotate it with list instead of Iterable or Generator"
-            )
+def _check_readable_twice(tree: Tree, seen: set[type]) -> None:
+    """Refuse a field that Pydantic turns into an iterator. Its first encoding would leave it empty.
+
+    Args:
+        seen: The models whose extra fields have been checked.
+    """
+    for model in (each for each in tree.records if each.is_model):
+        fields = [*model.fields.values()]
+        if model.cls not in seen and (info := getattr(model.cls, "__pydantic_extra_info__", None)):
+            seen.add(model.cls)
+            fields.append(("__pydantic_extra__", extras := tree_of(info.annotation)))
+            _check_readable_twice(extras, seen)
+        for name, field in fields:
+            if any(each.cls in (abc.Iterable, abc.Generator) for each in field.walk(into_models=False)):
+                raise TypeError(
+                    f"Pydantic turns {model.cls.__name__}.{name} into an iterator, which can only be read "
+                    "once: annotate it with list instead of Iterable or Generator"
+                )
 
 
 def _without_records(choice: Tree) -> Any:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import enum
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -24,25 +24,25 @@ from oarlock.machine.encoding.atoms import ATOMS, atoms_in
 from oarlock.machine.encoding.codec import Codec, with_text_dates
 from oarlock.machine.encoding.details import Details, details_of, with_details
 from oarlock.machine.encoding.exactness import Exactness, encode_exact
-from oarlock.machine.encoding.graph import Comparison, attributes, children, is_plainly_equal, reachable
+from oarlock.machine.encoding.graph import Comparison, is_plainly_equal
 from oarlock.machine.encoding.pydantic_models import Incomplete, encode_value
 from oarlock.machine.encoding.reader import Reader
-from oarlock.machine.encoding.records import style_of
 from oarlock.machine.encoding.round_trip import may_lose_zones
 from oarlock.machine.encoding.rows import plain_class
-from oarlock.machine.encoding.tags import SEQUENCES, UnknownClass
+from oarlock.machine.encoding.tags import UnknownClass
 from oarlock.machine.encoding.type_tree import with_subclasses
 from oarlock.machine.encoding.warnings import warn_once
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.values.constraints import constraints_test, has_only_instances, has_validators
 from oarlock.machine.values.conversions import Change, Conversions, Place, TimeChange
 from oarlock.machine.values.exemptions import exemption_test
+from oarlock.machine.values.iterators import holds_iterator
 
 ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
 _PLAIN_RECORD = "copy its fields into a plain record, such as a dataclass"
 _QUICK_ITEMS_MAX = 4096
-"""An exact value with so many items passes in a few milliseconds."""
+"""An exact value with this many items passes too quickly to cost a member its leadership."""
 
 
 class Boundary(enum.Enum):
@@ -143,7 +143,7 @@ class Gate:
         Args:
             plain: The plain encoding of the value, if it is known.
             decodes: If False, `Passed.received` may be missing, and only the receiver checks constraints.
-            bytes_max: Unless it is 0, a value that is larger, or that has many items, is given up early.
+            bytes_max: Unless it is 0, a larger value is not decoded, and one with many items is not encoded.
         """
         if self._is_exempt is None or self.codec.is_extended:
             return None
@@ -370,16 +370,8 @@ def _incomparable(error: Exception) -> Rejected:
 
 
 def _refuse_iterators(result: Any) -> None:
-    """Raise `Rejected` if a result that becomes plain data holds an iterator, which an encoding empties."""
-    if any(isinstance(each, Iterator) for each in reachable([result], _encoded_parts)):
+    if holds_iterator(result):
         raise Rejected("a model in it holds an iterator, which can only be read once: use a list instead")
-
-
-def _encoded_parts(value: Any) -> Iterable[Any]:
-    if isinstance(value, (dict, *SEQUENCES)):
-        return children(value)
-    named = attributes(value) if style_of(type(value)) else {}
-    return [each for name, each in named.items() if not name.startswith("_")]
 
 
 def _concerns_dates(change: Change) -> bool:

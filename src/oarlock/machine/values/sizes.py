@@ -8,28 +8,22 @@ blocks the member, which can cost it the leadership. The exact size is only know
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import lru_cache
 from typing import Any
 
 from msgspec.msgpack import Encoder
 
 from oarlock.errors import UsageError
 from oarlock.machine.encoding.bounded_encoding import encode_within
+from oarlock.machine.encoding.pydantic_models import written_names
 
 _SLACK = 2
 """How many times larger than its encoding an argument may be, as when conversions drop a part of it."""
 
 
-@lru_cache(1024)
-def _written_names(cls: type) -> frozenset[str]:
-    fields = getattr(cls, "__pydantic_fields__", {})
-    return frozenset(name for name, field in fields.items() if not field.exclude)
-
-
 def _written_fields(unknown: object) -> dict[str, Any] | None:
     """Return a model's fields, without cached properties and excluded fields, which may lead back to it."""
     cls: type = type(unknown)
-    if not (names := _written_names(cls)):
+    if not (names := written_names(cls)):
         return None
     values = unknown.__dict__
     return values if names.issuperset(values) else {name: values.get(name) for name in names}
