@@ -147,7 +147,7 @@ def compare(seed):
         if slicing is SLICES:
             patch.setattr(writer, "WALKED_BYTES_MAX", 0)
         with_pass = outcomes(rows_min=draw.random.choice([1, 2, 3]))
-        patch.setattr(Exactness, "prove", lambda self, value: None)
+        patch.setattr(Exactness, "prove", lambda self, *arguments: None)
         patch.setattr(Exactness, "covers_type", False)
         without = outcomes(rows_min=math.inf)
     for one, other in zip(with_pass, without, strict=True):
@@ -255,7 +255,7 @@ def test_a_time_zone_in_an_inherited_slot_still_counts_as_lost_at_feature_level_
         return sums(battery, SLICES), outcome(snapshot, filled(list[Visit], visits, level=2), SLICES)
 
     with_pass = outcomes()
-    monkeypatch.setattr(Exactness, "prove", lambda self, value: None)
+    monkeypatch.setattr(Exactness, "prove", lambda self, *arguments: None)
     assert with_pass == outcomes()
 
 

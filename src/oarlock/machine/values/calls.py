@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import inspect
 import operator
-import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
@@ -273,7 +272,7 @@ class MethodSignature(metaclass=Slotted):
         try:
             for value in args:
                 gate = self._gates[len(passed)]
-                if bytes_max and (type(value) not in gate.atoms or sys.getsizeof(value) > bytes_max):
+                if bytes_max and (type(value) not in gate.atoms or operator.length_hint(value) > bytes_max):
                     # Measuring a small model would take a fifth as long as passing it.
                     if not self._may_be_deep and (small := gate.pass_exact(value, bytes_max=bytes_max)):
                         passed.append(small)
