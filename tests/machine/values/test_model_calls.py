@@ -1,6 +1,5 @@
 """The short way for calls with models has the same bytes and values as the general one."""
 
-import gc
 from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -75,13 +74,11 @@ def test_a_stamped_call_has_its_details_and_only_counts_in_its_tenure(order: Ord
     assert decode(with_stamp(encode_in_session(call, 1, 2, 1), stamp), LEVEL) is None
 
 
-@pytest.mark.parametrize(("threshold", "kept"), [(2000, 125), (20_000, 1250), (10**6, 2048), (0, 2048)])
-def test_as_many_copies_wait_as_the_collector_tolerates(monkeypatch, threshold: int, kept: int) -> None:
-    monkeypatch.setattr(gc, "get_threshold", lambda: (threshold, 10, 10))
+def test_the_copies_of_calls_that_are_never_applied_are_limited() -> None:
     spec, _ = busy_member()
     for weight in range(3000):
         spec.encode("", (float(weight), Order()), {})
-    assert len(spec._model_calls._kept) == kept
+    assert len(spec._model_calls._kept) == 2048
 
 
 def test_a_violated_constraint_is_refused_before_the_call_is_logged() -> None:

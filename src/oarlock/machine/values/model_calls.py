@@ -11,7 +11,6 @@ its gates have decoded, instead of validating them again.
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Sequence
 from types import GenericAlias
 from typing import Any
@@ -29,13 +28,6 @@ from oarlock.machine.values.gate import Passed
 
 _KEPT_MAX, _KEPT_BYTES_MAX = 2048, 2048
 """The number of calls whose arguments wait to be applied, and the size of each."""
-_OBJECTS_PER_CALL = 16
-"""About how many objects the arguments of such a call consist of.
-
-Python collects garbage whenever the number of objects has grown by its threshold. More waiting copies
-than that would cause collections even if the state does not grow, and those cost more than validating the
-arguments again.
-"""
 _LAST_FIELDS = 0, False, True
 TAIL = encode_value(_LAST_FIELDS)[1:]
 _DETAILS: Any = list[Details | None] | None
@@ -52,7 +44,6 @@ class ModelCalls:
         self._middle = encode_value(self._described)[1:]
         self._kept: dict[bytes, list[Any]] = {}
         """The arguments by their call, without the header and the tail, which a stamp changes."""
-        self._kept_max = min(gc.get_threshold()[0] // _OBJECTS_PER_CALL or _KEPT_MAX, _KEPT_MAX)
         self._room = 0
         """How many more calls may be kept. Only `decode` makes room, so a mere client keeps nothing."""
 
@@ -71,7 +62,7 @@ class ModelCalls:
 
     def _keep(self, data: bytes, arguments: list[Any]) -> None:
         if self._room > 0 and len(data) <= _KEPT_BYTES_MAX:
-            if len(self._kept) >= self._kept_max:  # Some calls are never applied, or in another form.
+            if len(self._kept) >= _KEPT_MAX:  # Some calls are never applied, or in another form.
                 self._kept.clear()
             self._room -= 1
             self._kept[data[1 : -len(TAIL)]] = arguments
@@ -82,7 +73,7 @@ class ModelCalls:
         Args:
             tail: What has to follow the details: `TAIL`, and perhaps a stamp.
         """
-        self._room, last = self._kept_max, -len(tail)
+        self._room, last = _KEPT_MAX, -len(tail)
         if not data.endswith(tail):
             return None
         if self._kept and (kept := self._kept.pop(data[1:last], None)) is not None:
