@@ -283,6 +283,8 @@ def with_details(
     """
     if details is None:
         return decoded
+    if not (details.inner or details.extra or details.shared) and _apply_unset(decoded, details):
+        return decoded  # Most models have no other details, and need no `_Pass`.
     return _apply(decoded, details, _Pass({} if shared is None else shared, trusted, as_0_3, as_annotated))
 
 
@@ -298,10 +300,12 @@ class _Pass(msgspec.Struct, frozen=True):
 
 
 def _apply(value: Any, details: Details, how: _Pass) -> Any:
-    if details.unset and (given := getattr(value, "__pydantic_fields_set__", None)):
-        _unset(type(value), given, details.unset)
-        if not (details.inner or details.extra or details.shared):
-            return value
+    if (
+        details.unset
+        and _apply_unset(value, details)
+        and not (details.inner or details.extra or details.shared)
+    ):
+        return value
     if details.cls or details.classes:
         value = _with_classes(value, details, how)
     cls = type(value)
@@ -317,11 +321,14 @@ def _apply(value: Any, details: Details, how: _Pass) -> Any:
     return first if type(first) is type(value) else value
 
 
-def _unset(cls: type, given: set[str], names: list[str]) -> None:
+def _apply_unset(value: Any, details: Details) -> bool:
+    """Mark the unset fields of a model. Return False if there are none, or if the value is no model."""
+    if not ((names := details.unset) and (given := getattr(value, "__pydantic_fields_set__", None))):
+        return False
     given.difference_update(names)
-    for name, former in former_names(cls).items():
-        if former in names:
-            given.discard(name)
+    if renamed := former_names(type(value)):
+        given.difference_update([name for name, former in renamed.items() if former in names])
+    return True
 
 
 def _with_classes(value: Any, details: Details, how: _Pass) -> Any:

@@ -156,8 +156,9 @@ class MethodSignature(metaclass=Slotted):
         return gate.atoms if self._is_nameless and not self._has_code else gate.atoms & ATOMS
 
     def _plain_counts(self) -> tuple[int, ...]:
-        """Return the argument counts with which a call needs no description of the omitted parameters."""
-        return self._counts if self._is_nameless and not self._has_code else (len(self.names),)
+        """Return the argument counts with which a call may have only atoms, and needs no description."""
+        counts = self._counts if self._is_nameless and not self._has_code else (len(self.names),)
+        return tuple(count for count in counts if all(self._exact[:count]))
 
     def _loaded_classes(self) -> set[type]:
         trees = [each.codec.tree for each in (*self._gates, self.results.gate)]
@@ -213,12 +214,13 @@ class MethodSignature(metaclass=Slotted):
                 pass  # The gate raises a better error.
         args = self._positional(args, kwargs)
         passed = self._pass(args, bytes_max)
-        if not self._watched_calls and (data := self._encode_exact(name, passed)):
-            return data
-        models = None if self._watched_calls or len(args) < len(self.names) else self._model_calls
-        if models is not None and (data := models.encode(name, passed)):
-            return data
-        return self._encode_passed(name, args, passed)
+        if self._watched_calls:
+            data = b""
+        elif self._model_calls is not None and len(args) == len(self.names):
+            data = self._model_calls.encode(name, passed)
+        else:
+            data = self._encode_exact(name, passed)
+        return data or self._encode_passed(name, args, passed)
 
     def _encode_exact(self, name: str, passed: list[Passed]) -> bytes:
         """Do the same as `_encode_passed` for exact arguments without code or details, or return b""."""

@@ -67,15 +67,13 @@ class ModelCalls:
             self._room -= 1
             self._kept[data[1 : -len(TAIL)]] = arguments
 
-    def decode(self, data: bytes, start: int, tail: bytes = TAIL) -> list[Any] | None:
+    def decode(self, data: bytes, start: int, tail: bytes) -> list[Any] | None:
         """Return the arguments that begin at an offset, or None. Raises for what is no valid call.
 
         Args:
-            tail: What has to follow the details: `TAIL`, and perhaps a stamp.
+            tail: What the caller has found at the end of the data: `TAIL`, and perhaps a stamp.
         """
         self._room, last = _KEPT_MAX, -len(tail)
-        if not data.endswith(tail):
-            return None
         if self._kept and (kept := self._kept.pop(data[1:last], None)) is not None:
             return kept
         # If the middle is found in a wrong place, the bytes before it or after it do not decode.

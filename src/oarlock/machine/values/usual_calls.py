@@ -97,7 +97,7 @@ class UsualCalls[T]:
                 return None
             target, middle, tail, decode_arguments, models = found
             if models is not None and level >= Since.EXACT_DETAILS:
-                arguments = models.decode(data, middle.start)
+                arguments = models.decode(data, middle.start, TAIL) if data.endswith(TAIL) else None
                 return None if arguments is None else (target, arguments)
             if tail and not data.endswith(tail):
                 return None
@@ -123,7 +123,8 @@ class StampedCalls[T]:
             if (ending := _endings(stamp).get(head[:1])) is not None:
                 end = (tail if models is None else TAIL) + ending
                 known = target, slice(middle.start, -len(end)), end, decode_arguments, models
-                self._by_head.setdefault(_STAMPED + head[1:], []).append(known)
+                alike = self._by_head.setdefault(_STAMPED + head[1:], [])
+                alike.insert(0 if models else len(alike), known)  # Such a method has few other calls.
 
     def decode(self, data: bytes, level: int) -> tuple[T, Sequence[Any]] | None:
         """Like `UsualCalls.decode`, for a call that has to have the stamp."""
