@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
 from itertools import count
@@ -72,6 +73,15 @@ class Cursor:
         return next(self.ids)
 
 
+class Closed(Open, extra="forbid"):
+    pass
+
+
+@dataclass
+class Unresolved:
+    content: pydantic.no_such_type
+
+
 def signature(**annotations):
     def take(self, value): ...
 
@@ -91,6 +101,7 @@ def test_a_model_with_an_iterator_is_refused_as_an_argument_a_result_and_a_named
 def test_a_model_whose_extra_fields_are_iterators_is_refused():
     with pytest.raises(oarlock.UsageError, match=r"Open\.__pydantic_extra__ into an iterator"):
         signature(value=Open)
+    assert signature(value=Closed).encode("", (Closed(),), {})
 
 
 @pytest.mark.parametrize("annotation", [Any, dict[str, Any]])
@@ -110,7 +121,9 @@ def test_an_untyped_result_with_an_iterator_is_refused_although_the_command_has_
 def test_only_an_iterator_that_is_written_makes_an_untyped_result_fail():
     copy = signature().results.copy
     assert copy([Loose(size=1), Cursor(2)]) == [{"size": 1}, {"_page": 2}]
-    for result in (Loose(_items=iter([1])), Cursor(Lazy(items=[1]))):
+    assert copy([Unresolved(1), {2}]) == [{"content": 1}, {2}]
+    holders = (Cursor, Unresolved, lambda model: builtins.frozendict(key=model))
+    for result in (Loose(_items=iter([1])), *(each(Lazy(items=[1])) for each in holders)):
         with pytest.raises(oarlock.UsageError, match="can only be read once"):
             copy(result)
 

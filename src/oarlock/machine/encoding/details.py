@@ -300,11 +300,7 @@ class _Pass(msgspec.Struct, frozen=True):
 
 
 def _apply(value: Any, details: Details, how: _Pass) -> Any:
-    if (
-        details.unset
-        and _apply_unset(value, details)
-        and not (details.inner or details.extra or details.shared)
-    ):
+    if _apply_unset(value, details) and not (details.inner or details.extra or details.shared):
         return value
     if details.cls or details.classes:
         value = _with_classes(value, details, how)

@@ -275,7 +275,8 @@ def _check_readable_twice(tree: Tree, seen: set[type]) -> None:
     """
     for model in (each for each in tree.records if each.is_model):
         fields = [*model.fields.values()]
-        if model.cls not in seen and (info := getattr(model.cls, "__pydantic_extra_info__", None)):
+        info = getattr(model.cls, "__pydantic_extra_info__", None)
+        if info and model.cls.model_config.get("extra") == "allow" and model.cls not in seen:
             seen.add(model.cls)
             fields.append(("__pydantic_extra__", extras := tree_of(info.annotation)))
             _check_readable_twice(extras, seen)

@@ -124,7 +124,8 @@ class StampedCalls[T]:
                 end = (tail if models is None else TAIL) + ending
                 known = target, slice(middle.start, -len(end)), end, decode_arguments, models
                 alike = self._by_head.setdefault(_STAMPED + head[1:], [])
-                alike.insert(0 if models else len(alike), known)  # Such a method has few other calls.
+                # A method that takes models gets mostly calls of their form.
+                alike.insert(0 if models else len(alike), known)
 
     def decode(self, data: bytes, level: int) -> tuple[T, Sequence[Any]] | None:
         """Like `UsualCalls.decode`, for a call that has to have the stamp."""
