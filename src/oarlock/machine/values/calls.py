@@ -274,13 +274,14 @@ class MethodSignature(metaclass=Slotted):
         try:
             for value in args:
                 gate = self._gates[len(passed)]
-                if bytes_max and (type(value) not in gate.atoms or operator.length_hint(value) > bytes_max):
+                is_short_atom = type(value) in gate.atoms and operator.length_hint(value) <= bytes_max
+                if bytes_max and not is_short_atom:
                     # Measuring a small model would take a fifth as long as passing it.
                     if not self._may_be_deep and (small := gate.pass_exact(value, bytes_max=bytes_max)):
                         passed.append(small)
                         continue
                     check_arguments(self.qualname, args, bytes_max, self._may_be_deep)
-                    bytes_max = 0
+                    bytes_max = 0  # That check has measured all arguments.
                 passed.append(gate.pass_(value))
         except Rejected as error:
             name, is_mismatch = self.names[len(passed)], isinstance(error, Mismatched)
