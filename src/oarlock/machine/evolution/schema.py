@@ -56,7 +56,11 @@ _VARYING = frozenset(
         "ULID",
     ]
 )
-"""The names by which a default factory is known to return another value each time."""
+"""The names by which a default factory is known to return another value each time.
+
+This list is a stored format, unlike that of `oarlock.machine.analysis.source_names`: a name more or less
+changes `Node.fresh`, and so the schema and its checksum, for a class that nobody has edited.
+"""
 
 
 class Schema:
