@@ -234,7 +234,7 @@ class TestDeclaration:
             @mark
             def many(self, *values: int) -> None: ...
 
-        with pytest.raises(UsageError, match="parameter values must be positional"):
+        with pytest.raises(UsageError, match=r"parameter values cannot have \* or \*\*"):
             MachineAdapter(Machine())
 
     def test_a_type_that_cannot_be_stored_is_refused(self) -> None:

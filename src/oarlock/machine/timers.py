@@ -6,7 +6,6 @@ the log: `oarlock.library.member.timers` submits its command like any other call
 
 from __future__ import annotations
 
-import inspect
 import math
 from collections.abc import Callable
 from datetime import datetime
@@ -53,7 +52,7 @@ class Timer(NamedTuple):
 
     def encode(self, now: float | datetime) -> bytes:
         """Encode a call of the command. Raises `UsageError` if it takes the other kind of time."""
-        return self.command.encode(self.prefix, (now,), {})
+        return self.command.encode(self.prefix, *self.command.split([now]))
 
 
 def timer_queries(cls: type) -> dict[str, str]:
@@ -83,24 +82,16 @@ def timers_of(machine: StateMachine, prefix: str) -> list[Timer]:
                 f"{label} has at={query_name}, but {cls.__qualname__} has no such query: define it in this "
                 "class, and mark it with @oarlock.query"
             )
-        if not _accepts(query):
+        if not spec_of(query, machine).accepts(0):
             raise UsageError(f"{label} has at={query_name}, so that query must need no argument besides self")
-        if not _accepts(command, 0.0):
+        if not (spec := spec_of(command, machine)).accepts(1):
             raise UsageError(
                 f"{label} is a timer, so it gets one argument, the present time: define it as "
                 f"{name}(self, now)"
             )
-        timers.append(timer := Timer(machine, prefix, spec_of(command, machine), query))
+        timers.append(timer := Timer(machine, prefix, spec, query))
         _check_annotations(timer)
     return timers
-
-
-def _accepts(method: Callable[..., Any], *arguments: object) -> bool:
-    try:
-        inspect.signature(method).bind(None, *arguments)
-    except TypeError:
-        return False
-    return True
 
 
 def _check_annotations(timer: Timer) -> None:

@@ -80,6 +80,8 @@ class OnEveryMember:
             target, arguments = usual
             if target is not unpacked:  # Unpacking a named tuple is slow.
                 name, method, spec = unpacked = target
+                if spec.keywords:
+                    method = spec.by_position(method)
             last_run[name] = adapter.changed_at = index = command.index
             loans.direct = spec.is_built_in
             try:
@@ -128,10 +130,9 @@ class OnEveryMember:
             raise
         except Exception as error:  # model validators can raise anything
             raise incompatible(command, str(error)) from error
-        if not name.startswith(BUILT_IN):
-            if (stage := adapter.backend.stage) is not None:
-                stage(command, arguments)
-            method = self._callable(method)
+        is_own = not name.startswith(BUILT_IN)
+        if is_own and (stage := adapter.backend.stage) is not None:
+            stage(command, arguments)
         adapter.last_run[name] = adapter.changed_at = index
         adapter.loans.direct = spec.is_built_in
         parts = adapter.commands.original_parts
@@ -139,6 +140,10 @@ class OnEveryMember:
             # A member that has loaded a snapshot cannot know of the replacement, so none may refuse here.
             if parts is not None and adapter.extensions.level >= Since.CURRENT_PARTS:
                 method = parts.current_method(name, method)
+            if spec.keywords:
+                method = spec.by_position(method)
+            if is_own:
+                method = self._callable(method)
             result = method(*arguments)
         except (Exception, SystemExit) as error:
             raise self._failure(error, name, command)  # noqa: B904 (it has its cause)
@@ -149,7 +154,7 @@ class OnEveryMember:
                 adapter.on_change(name, arguments)
         shown = spec.results.comparable(result) if spec.converts_result else result
         adapter.fingerprints.add(index, name, shown, spec.result_shape)
-        if adapter.recent is not None and not name.startswith(BUILT_IN):
+        if adapter.recent is not None and is_own:
             adapter.recent.add(self._record_of(command, spec, result))
         return spec, result
 

@@ -1,7 +1,8 @@
 """Encodes command and query calls.
 
 A command is stored as a MessagePack array of its name and arguments. The arguments are validated against the
-method's annotations on submission, and again before execution.
+method's annotations on submission, and again before execution. They are stored in the order of the
+parameters, including keyword-only ones, so the place of a `*` is no part of a call or of a schema.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from contextlib import suppress
 from functools import cached_property, partial
 from itertools import accumulate
 from types import GenericAlias
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -63,6 +64,7 @@ class MethodSignature(metaclass=Slotted):
 
     Attributes:
         former_names: The command's previous names.
+        keywords: The names of the keyword-only parameters. If there are any, call the method `by_position`.
         since: The lowest state machine version that allows a call, indexed by the call's argument count.
         result_shape: A hash of the result's type, which is included in the checksum of each result.
         converts_result: Whether a result must be normalized for its checksum: see `Results.comparable`.
@@ -84,12 +86,13 @@ class MethodSignature(metaclass=Slotted):
         self.signature = inspect.signature(function)
         parameters = list(self.signature.parameters.values())[1:]
         for parameter in parameters:
-            if parameter.kind not in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
+            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
                 raise UsageError(
-                    f"{function.__qualname__}: parameter {parameter.name} must be positional, not "
-                    "keyword-only, * or **"
+                    f"{function.__qualname__}: parameter {parameter.name} cannot have * or **: name each "
+                    "parameter, or take a list or a dict"
                 )
         self.names = [parameter.name for parameter in parameters]
+        self.keywords = tuple(each.name for each in parameters if each.kind is each.KEYWORD_ONLY)
         self.annotations = [hints.get(name, Any) for name in self.names]
         boundary = Boundary.GENERIC_ARGUMENT if isinstance(machine, GenericMachine) else Boundary.ARGUMENT
         self.is_built_in = type(machine).__module__.startswith(
@@ -120,7 +123,7 @@ class MethodSignature(metaclass=Slotted):
         self.result_types, self.immutable_results = schema.types, self.results.immutable
         self._schema = given = Schema(GenericAlias(tuple, tuple(self.annotations)), subclasses=True)
         self.defaults, self.classes, self.validates = given.own_defaults, given.classes, given.validates
-        needed = [each.name for each in parameters if each.default is each.empty]
+        needed = _stored_in_every_call(parameters)
         head = Node(
             "array",
             given.types[0].inner[: len(parameters)],
@@ -144,7 +147,10 @@ class MethodSignature(metaclass=Slotted):
         self._described_tail = (0, 0, 0, self.defaults, self.shape, None, 0)
         """The fields from `Call.session` to `Call.original`, for a call that describes its types."""
         self._counts = tuple(range(len(needed), len(parameters) + 1))
-        """The argument counts that the method accepts."""
+        """The argument counts that a stored call can have."""
+        self._positional_max = len(parameters) - len(self.keywords)
+        self._positional_counts = tuple(count for count in self._counts if count <= self._positional_max)
+        """The argument counts that the method accepts from a caller who uses no keywords."""
         self._exact = [self._exact_types(gate) for gate in self._gates]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
         self._exact_counts = self._plain_counts()
@@ -157,7 +163,8 @@ class MethodSignature(metaclass=Slotted):
 
     def _plain_counts(self) -> tuple[int, ...]:
         """Return the argument counts with which a call may have only atoms, and needs no description."""
-        counts = self._counts if self._is_nameless and not self._has_code else (len(self.names),)
+        may_omit = self._is_nameless and not self._has_code
+        counts = [count for count in self._positional_counts if may_omit or count == len(self.names)]
         return tuple(count for count in counts if all(self._exact[:count]))
 
     def _loaded_classes(self) -> set[type]:
@@ -423,7 +430,7 @@ class MethodSignature(metaclass=Slotted):
         defaults = call.defaults
         if self._has_fresh or needs_converting:
             with suppress(UsageError):
-                own = decode_call(self.encode("", tuple(arguments), {}))
+                own = decode_call(self.encode("", *self.split(arguments)))
                 call = replace(call, arguments=own.arguments, details=own.details, defaults=own.defaults)
                 return replace(call, tagged=own.tagged, stable=own.stable)
         if defaults is None or self.defaults.keys() <= defaults.keys():
@@ -431,15 +438,37 @@ class MethodSignature(metaclass=Slotted):
         return replace(call, defaults=self.defaults | defaults)
 
     def _positional(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
-        if not kwargs and len(args) in self._counts:
+        """Return a caller's arguments as they are stored. Raises `UsageError`."""
+        if not kwargs and len(args) in self._positional_counts:
             return args
         try:
             bound = self.signature.bind(None, *args, **kwargs)
         except TypeError as error:
             raise UsageError(f"{self.qualname}: {error}") from None
-        if bound.kwargs:
+        given = bound.arguments
+        if not all(map(given.__contains__, self.names[: len(given) - 1])):
             bound.apply_defaults()  # arguments are stored by position, so there must be no gaps
-        return bound.args[1:]
+        return tuple(bound.arguments.values())[1:]
+
+    def accepts(self, count: int) -> bool:
+        """Whether a call may have arguments for only so many of the first parameters."""
+        return count in self._counts
+
+    def split(self, arguments: Sequence[Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Turn arguments in the order of the parameters into the positional and keyword ones of a call."""
+        if len(arguments) > len(self.names):  # Whoever gets the call reports this.
+            return tuple(arguments), {}
+        first = self._positional_max
+        return tuple(arguments[:first]), dict(zip(self.keywords, arguments[first:], strict=False))
+
+    def by_position(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a function that calls a bound method, and also takes its `keywords` by position."""
+
+        def call(*arguments: Any) -> Any:
+            args, kwargs = self.split(arguments)
+            return method(*args, **kwargs)
+
+        return call
 
     def query_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Callable[[], list[Any]]:
         """Return a function that returns the arguments for each run of a query. Raises `UsageError`."""
@@ -456,6 +485,12 @@ class MethodSignature(metaclass=Slotted):
         return self.arguments_of(
             Call(self.name, raw, shape=self.shape, details=details if any(details) else None, tagged=tagged)
         )
+
+
+def _stored_in_every_call(parameters: list[inspect.Parameter]) -> list[str]:
+    """Return the names up to the last parameter without a default, which a `*` lets follow those with one."""
+    required = (count for count, each in enumerate(parameters, 1) if each.default is each.empty)
+    return [each.name for each in parameters[: max(required, default=0)]]
 
 
 def fresh_arguments(first: list[Any], decode: Callable[[], list[Any]]) -> Callable[[], list[Any]]:
@@ -627,7 +662,11 @@ def encode_query(
 ) -> bytes:
     """Encode a query call for a remote member. See `encode_call`."""
     _check_kind(function, "query")
-    return spec_of(function, machine).encode(prefix, args, kwargs)
+    spec = spec_of(function, machine)
+    # The member finds the query by its name, and an override may list the keywords in another order.
+    if spec.keywords and kind_of(override := getattr(type(machine), spec.name, None)) == "query":
+        spec = spec_of(cast(Callable[..., Any], override), machine)
+    return spec.encode(prefix, args, kwargs)
 
 
 def encode_in_session(call: bytes, session: int, serial: int, lowest: int) -> bytes:
@@ -653,6 +692,9 @@ def prepare_query(
     _check_kind(function, "query")
     spec = spec_of(function, machine)
     arguments = spec.query_arguments(args, kwargs)
+    if spec.keywords:
+        method = spec.by_position(partial(function, machine))
+        return lambda: spec.results.copy(method(*arguments()))
     return lambda: spec.results.copy(function(machine, *arguments()))
 
 

@@ -18,7 +18,7 @@ from oarlock.machine import Command, Machine, StateMachine
 from oarlock.machine.backends.entries import Diverged
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.declare import kind_of
-from oarlock.machine.values.calls import encode_call, encode_query
+from oarlock.machine.values.calls import encode_call, encode_query, spec_of
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
@@ -140,10 +140,11 @@ class BuildUpgradeWorkload(BuildMembers):
         if method is None:
             raise WrongVersion("this method is the other class's")
         try:
+            args, kwargs = spec_of(method, machine).split(arguments)
             if kind_of(method) == "query":
-                encode_query(machine, method, arguments, {})
+                encode_query(machine, method, args, kwargs)
             else:
-                encode_call(method, arguments, {}, machine)
+                encode_call(method, args, kwargs, machine)
         except UsageError as error:
             if method is drawn:
                 self._report(error)

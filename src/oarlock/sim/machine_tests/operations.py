@@ -1,7 +1,7 @@
 """Draws random commands and queries to test a user's state machine.
 
 The user can provide functions that draw the arguments. By default, the arguments are random values of the
-annotated types.
+annotated types. They are always in the order of the parameters, including keyword-only ones.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from oarlock.errors import UsageError
 from oarlock.machine import StateMachine
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.timers import timer_queries
+from oarlock.machine.values.calls import spec_of
 from oarlock.machine.values.generics import hints_of
 from oarlock.sim.machine_tests.values import values_of
 
@@ -104,7 +105,8 @@ class Operations:
         drawn = draw(rng)
         arguments = drawn if isinstance(drawn, tuple) else (drawn,)
         try:
-            inspect.signature(method).bind(None, *arguments)
+            args, kwargs = spec_of(method, self._machine).split(arguments)
+            inspect.signature(method).bind(None, *args, **kwargs)
         except TypeError as error:
             raise UsageError(f"{method.__qualname__} does not take {arguments!r}: {error}") from None
         return arguments
@@ -114,11 +116,12 @@ def _from_types(method: Method, machine: object) -> Draw:
     hints = hints_of(method, machine)
     parameters = list(inspect.signature(method).parameters.values())[1:]
     draws = {each.name: values_of(hints[each.name]) for each in parameters if each.name in hints}
+    spec = spec_of(method, machine)
 
     def draw(rng: random.Random) -> tuple[Any, ...]:
         values: list[Any] = []
         for parameter in parameters:
-            if parameter.default is not parameter.empty and rng.random() < 0.3:
+            if spec.accepts(len(values)) and rng.random() < 0.3:
                 break
             try:
                 if parameter.name not in draws:

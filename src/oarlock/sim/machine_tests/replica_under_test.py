@@ -28,7 +28,7 @@ from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.declare import queries_of
 from oarlock.machine.encoding.round_trip import changed_type
 from oarlock.machine.levels import LEVEL
-from oarlock.machine.values.calls import run_query
+from oarlock.machine.values.calls import run_query, spec_of
 from oarlock.runtime.abilities import Abilities, Database
 from oarlock.sim.checks.machines import WithAbilities
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
@@ -274,10 +274,11 @@ class ReplicaUnderTest(WithAbilities):
         Raises `Finding` if the query changes the state.
         """
         before = self.state()
+        args, kwargs = spec_of(query, self.machine).split(arguments)
         self.environment.forget()
         try:
             with self.environment.entered():
-                result = self.adapter.ask(lambda: run_query(self.machine, query, arguments, {}))
+                result = self.adapter.ask(lambda: run_query(self.machine, query, args, kwargs))
         except OarlockError:
             raise
         except Exception as error:

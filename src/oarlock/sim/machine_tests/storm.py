@@ -109,7 +109,7 @@ def storm(
             without ``build=`` would.
         commands: the commands to call, or None for all. If an item of `commands` is a method, its arguments
             are generated from its annotations. An item can also be a (method, function) pair, where the
-            function takes a `random.Random` and returns an argument tuple.
+            function takes a `random.Random` and returns a tuple of the arguments, also of keyword-only ones.
         queries: which queries to call, in the same form.
         operations: an alternative to `commands` and `queries`: a function that takes a `random.Random` and
             returns a call such as ``(Counter.add, 5)``, or bytes for a `Machine`.

@@ -27,7 +27,7 @@ from oarlock.machine.built_in.sessions import encode_open
 from oarlock.machine.byte_commands import encode_bytes
 from oarlock.machine.declare import kind_of
 from oarlock.machine.direct_calls import Transactional
-from oarlock.machine.values.calls import encode_call, encode_in_session
+from oarlock.machine.values.calls import encode_call, encode_in_session, spec_of
 from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
@@ -221,7 +221,8 @@ class MachineWorkload:
                 if method is apply:
                     data = encode_bytes(self._example, *arguments)
                 else:
-                    data = encode_call(method, arguments, {}, self._example)
+                    args, kwargs = spec_of(method, self._example).split(arguments)
+                    data = encode_call(method, args, kwargs, self._example)
                 data = encode_in_session(data, session, serial, serial) if session else data
             except UsageError as error:
                 self._report(error)

@@ -234,6 +234,8 @@ class Executor:
         except BaseException as error:  # A validator can raise anything.
             text = f"this call was not executed, because the leader's code cannot run it: {text_of(error)}"
             return Failed(Fault.WRONG_VERSION, text), _FAILURE
+        if spec.keywords:
+            method = spec.by_position(method)
 
         def run() -> bytes:
             nonlocal result

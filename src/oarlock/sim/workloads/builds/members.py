@@ -17,7 +17,7 @@ from oarlock.machine import Command, InThread, Machine, StateMachine, TakesLong
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.tenure import Build, runs_application
 from oarlock.machine.declare import kind_of
-from oarlock.machine.values.calls import decode_call, encode_call
+from oarlock.machine.values.calls import decode_call, encode_call, spec_of
 from oarlock.runtime.runtime import Runtime
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
@@ -127,9 +127,10 @@ class BuildMember(LibraryMember):
     async def call(self, method: Callable[..., Any], arguments: tuple[Any, ...], timeout: float) -> Any:
         """Submit a command or run a query, as the member's own program does."""
         frontend, machine = self.components.frontend, self.machine
+        args, kwargs = spec_of(method, machine).split(arguments)
         if kind_of(method) == "query":
-            return await frontend.query(QueryCall(machine, "", method, arguments, {}), timeout, 0.0)
-        data = encode_call(method, arguments, {}, machine)
+            return await frontend.query(QueryCall(machine, "", method, args, kwargs), timeout, 0.0)
+        data = encode_call(method, args, kwargs, machine)
         return await frontend.submit(data, frontend.reads.methods.decoder(decode_call(data).name), timeout)
 
 
