@@ -200,26 +200,15 @@ def test_plain_caches_are_reset_although_the_class_cannot_be_copied(deploy, body
     assert new.adapter.machine.memo == ["sail"]
 
 
-LOGGING = {"command": "self.log.debug(item)"}
 NO_STATE = {
-    "structlog": {"top": "import structlog", "init": "self.log = structlog.get_logger()", **LOGGING},
-    "bound structlog": {
-        "top": "import structlog",
-        "init": "self.log = structlog.get_logger().bind()",
-        **LOGGING,
-    },
-    "loguru": {"top": "import loguru", "init": "self.log = loguru.logger.bind(shop=1)", **LOGGING},
+    "client": {"top": "import ftplib", "init": "self.peer = ftplib.FTP()", "command": "self.peer.close()"},
     "annotated": {
-        "top": "import loguru",
-        "body": "log: object",
-        "init": "self.log = loguru.logger",
-        **LOGGING,
+        "top": "import ftplib",
+        "body": "peer: object",
+        "init": "self.peer = ftplib.FTP()",
+        "command": "self.peer.close()",
     },
-    "type for checkers": {
-        "top": "import loguru",
-        "body": "log: 'Logger'",
-        "init": "self.log = loguru.logger",
-    },
+    "type for checkers": {"top": "import ftplib", "body": "peer: 'FTP'", "init": "self.peer = ftplib.FTP()"},
     "type in a stub": {"top": "import loguru", "body": "log: 'loguru.Logger'"},
     "type that is not storable": {"body": "later: list[int] | set[int]"},
     "value of the class": {"body": "seen = []", "command": "self.seen.append(item)"},

@@ -17,6 +17,7 @@ from oarlock.machine.analysis.contents import (
     Program,
     all_attributes,
     describe,
+    facilities_in,
     is_collection,
     is_immutable,
     is_machine,
@@ -27,14 +28,15 @@ from oarlock.machine.analysis.contents import (
     walk,
 )
 from oarlock.machine.analysis.reach import Reach
-from oarlock.machine.analysis.uses import Uses
+from oarlock.machine.analysis.uses import Uses, codes_in, names_in
 from oarlock.machine.backends.objects import ObjectBackend
+from oarlock.machine.encoding.facilities import LAZY_SETTINGS, facility_of
 from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.census import weight
 from oarlock.machine.snapshots.derived import DerivedPair
-from oarlock.machine.snapshots.settings import methods_of
+from oarlock.machine.snapshots.settings import methods_of, reads_metrics
 
 _VALUES_MAX = 10_000
 """Up to this size, the objects of a global are walked. A larger one is only encoded."""
@@ -184,7 +186,7 @@ class OutsideState:
     ) -> Iterator[str]:
         """Yield the names that did not exist at the start, unless they are constants of a late import."""
         uses = reach.uses()
-        for name, value in reach.data:
+        for name, value in self._data_of(reach):
             if name not in initial and not now.get(name, set()) <= {None, False}:
                 is_assigned = name in uses.assigned or name in uses.assigned_globals
                 if is_assigned or not uses.only_reads(name, value):
@@ -192,10 +194,18 @@ class OutsideState:
 
     def _describe(self, reach: Reach) -> dict[str, set[object]]:
         uses, found = reach.uses(), dict[str, set[object]]()
-        for name, value in reach.data:
-            if name not in self._caches and name not in reach.unchecked:
-                found.setdefault(name, set()).add(self._fingerprint(name, value, uses))
+        for name, value in self._data_of(reach):
+            found.setdefault(name, set()).add(self._fingerprint(name, value, uses))
         return found
+
+    def _data_of(self, reach: Reach) -> list[tuple[str, Any]]:
+        """Return the values to watch. Each of Django's settings that commands name counts as a global."""
+        data = [each for each in reach.data if each[0] not in self._caches and each[0] not in reach.unchecked]
+        held = [each for _, value in data for each in facilities_in([value], _VALUES_MAX)]
+        for each in {id(each): each for each in [*held, *self._pair.facilities]}.values():
+            if facility_of(type(each)) == LAZY_SETTINGS:
+                data += [item for item in _named_settings(each, reach) if item[0] not in self._caches]
+        return data
 
     def _fingerprint(self, name: str, value: Any, uses: Uses) -> object:
         """Return something that is equal for two calls in one process only if the value has not changed."""
@@ -207,7 +217,7 @@ class OutsideState:
             return uses.calls(name, "get") and self._adapter.context.has_changed(value)
         if (owner := owner_of(value)) is not None:
             value = owner
-        if is_machine(value):
+        if is_machine(value) or facility_of(type(value)):
             return None
         if any(_is_stream(each) for each in islice(walk([value], self._inside), _VALUES_MAX)) and (
             uses.consults(name) or _is_iterator(value)
@@ -219,7 +229,8 @@ class OutsideState:
             is_random = "random" in str(type(value).__module__).split(".")
             if not (is_random or (is_collection(value) and uses.consults(name))):
                 return None  # a client or a metric of some library
-        return _checksum(value)
+        facilities = facilities_in([value], _VALUES_MAX)
+        return _checksum(value, [] if reads_metrics(uses, facilities) else facilities)
 
     def _inside(self, value: Any) -> list[Any]:
         """Return what a value holds, unless it is a state machine or a library's object."""
@@ -262,10 +273,19 @@ class OutsideState:
                 yield id(value), name
             for each in walk([value], outside):
                 cls = type(each)
-                if layout(cls).kind is OBJECT and not is_machine(each):
+                if layout(cls).kind is OBJECT and not (is_machine(each) or facility_of(cls)):
                     is_identified = not any("__eq__" in vars(base) for base in cls.__mro__[:-1])
                     if is_identified or (uses.compares_identity and is_immutable(each)):
                         yield id(each), name
+
+
+def _named_settings(settings: Any, reach: Reach) -> list[tuple[str, Any]]:
+    """Return those of Django's settings that some code names. There are none until Django has loaded them."""
+    names = {name for each in reach.functions for code in codes_in(each.__code__) for name in names_in(code)}
+    loaded = settings._wrapped
+    return [
+        (name, getattr(loaded, name)) for name in sorted(names) if name.isupper() and hasattr(loaded, name)
+    ]
 
 
 def _is_small(value: Any) -> bool:
@@ -326,9 +346,9 @@ def _sees_cached_results() -> bool:
     return True
 
 
-def _checksum(value: Any) -> object:
+def _checksum(value: Any, opaque: list[Any]) -> object:
     with suppress(Exception):
-        (sums := Checksums(_VALUES_MAX)).add([value])
+        (sums := Checksums(_VALUES_MAX)).add([value], opaque)
         return tuple(sorted(sums.by_column().items()))
     with suppress(Exception):  # encoding sees less, but is fast enough for a large table
         return checksum(value)

@@ -10,7 +10,7 @@ import sysconfig
 import types
 from collections.abc import Callable, Iterable, Iterator, Sized
 from functools import cache
-from itertools import accumulate, count
+from itertools import accumulate, count, islice
 from textwrap import shorten
 from types import (
     BuiltinFunctionType,
@@ -25,6 +25,7 @@ from typing import Any
 
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.facilities import facility_of
 from oarlock.machine.encoding.graph import LEAF, OBJECT, attributes, children, is_resource, layout, reachable
 
 # The lab imports this module in Pyodide, whose Python 3.14 lacks these classes.
@@ -168,6 +169,17 @@ def outside_machines(value: Any) -> list[Any]:
     return [] if is_machine(value) else items_of(value)
 
 
+def outside_facilities(value: Any) -> list[Any]:
+    """Like `items_of`, but a logger, a metric or the like is not followed."""
+    return [] if facility_of(type(value)) else items_of(value)
+
+
+def facilities_in(values: Iterable[Any], objects_max: int | None = None) -> list[Any]:
+    """Return the facilities in some values, outside state machines. The search may end after some objects."""
+    held = walk(values, lambda each: [] if is_machine(each) else outside_facilities(each))
+    return [each for each in islice(held, objects_max) if facility_of(type(each))]
+
+
 def is_larger(value: Any, values_max: int) -> bool:
     """Whether a value holds more than some number of values."""
     sizes = (1 + len(outside_machines(each)) for each in walk([value], outside_machines))
@@ -184,9 +196,17 @@ def is_immutable(value: Any) -> bool:
     return type(value) in ATOMS or not any(map(is_mutable, walk([value])))
 
 
+def _is_settled(value: Any) -> bool:
+    """Like `is_immutable`, but what changes inside a facility does not count."""
+    if type(value) in ATOMS:
+        return True
+    held = walk([value], outside_facilities)
+    return not any(is_mutable(each) and not facility_of(type(each)) for each in held)
+
+
 def is_fixed(value: Any) -> bool:
-    """Whether a value is immutable, or only leads back to a state machine, like one of its methods."""
-    return is_machine(value) or is_machine(owner_of(value)) or is_immutable(value)
+    """Whether a value is immutable, a facility, or only leads back to a state machine, like its methods."""
+    return is_machine(value) or is_machine(owner_of(value)) or _is_settled(value)
 
 
 def is_mutable(value: Any) -> bool:
@@ -209,21 +229,24 @@ def is_collection(value: Any) -> bool:
     return issubclass(cls, Sized) and cls.__module__ != "os" and not hasattr(cls, "close")
 
 
-def is_self_contained(value: Any, program: Program) -> bool:
+def is_self_contained(value: Any, program: Program, apart_from: Iterable[Any] = ()) -> bool:
     """Whether a value holds only data and references to state machines: no resource and no callback."""
     try:
-        return _holds_only_data(value, program)
+        return _holds_only_data(value, program, set(map(id, apart_from)))
     except MemoryError:
         raise
     except Exception:
         return False
 
 
-def _holds_only_data(value: Any, program: Program) -> bool:
+def _holds_only_data(value: Any, program: Program, excused: set[int]) -> bool:
+    def is_skipped(each: Any) -> bool:
+        return is_machine(each) or id(each) in excused
+
     keys: list[Any] = []  # functions such as the `key` of a sorted collection
-    for each in walk([value], lambda holder: [] if is_machine(holder) else read_items(holder)):
+    for each in walk([value], lambda holder: [] if is_skipped(holder) else read_items(holder)):
         cls, kind = type(each), layout(type(each)).kind
-        if is_machine(each) or issubclass(cls, type) or cls is FrozenDict:
+        if is_skipped(each) or issubclass(cls, type) or cls is FrozenDict:
             continue
         if cls is FunctionType or issubclass(cls, METHODS):
             if not (_is_inner_method(each, value) or any(each is key for key in keys)):

@@ -29,6 +29,7 @@ import msgspec
 
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.columns import ROWS_MIN, as_columns
+from oarlock.machine.encoding.facilities import facility_of
 from oarlock.machine.encoding.former_names import by_former_names
 from oarlock.machine.encoding.incremental import CopyOnWriteMachine, is_incremental, own_attributes
 from oarlock.machine.encoding.pydantic_models import is_model
@@ -319,6 +320,8 @@ class Comparison:
             if (cls := type(one)) is type(other):
                 groups[cls][0].append(one)
                 groups[cls][1].append(other)
+            elif facility_of(cls):  # A trial restore has a stand-in for it.
+                continue
             elif not (cls in _NUMBERS and type(other) in _NUMBERS and one == other):
                 what = f"{cls.__name__} would become {type(other).__name__}"
                 self._found[Difference(path, what, (cls, type(other)))] = None
@@ -331,6 +334,8 @@ class Comparison:
         if kind is LEAF:
             if not (cls in ATOMS and ours == theirs) and list(map(token, ours)) != list(map(token, theirs)):
                 self._found[Difference(path, _VALUE)] = None
+            return
+        if facility_of(cls):
             return
         if mutable or kind is OBJECT:
             ours, theirs = self._unseen(path, mutable, ours, theirs)
@@ -527,8 +532,9 @@ class Checksums:
             raise TooLarge
         return sums
 
-    def add(self, values: list[Any]) -> None:
-        budget, outer = self._values_max, set[int]()
+    def add(self, values: list[Any], opaque: Iterable[Any] = ()) -> None:
+        """Add some values. The contents of the `opaque` objects among or inside them do not count."""
+        budget, outer = self._values_max, set(map(id, opaque))
         left: list[Any] = [("", 0, values)]
         while left:
             if type(step := left.pop()) is dict:

@@ -17,6 +17,7 @@ from oarlock.machine.analysis.contents import (
     Program,
     all_attributes,
     describe,
+    facilities_in,
     is_self_contained,
     owner_of,
 )
@@ -25,6 +26,7 @@ from oarlock.machine.annotations import TYPE_CHECKING_ADVICE, attribute_hints
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.codec import Codec
+from oarlock.machine.encoding.facilities import facility_of
 from oarlock.machine.encoding.former_names import by_former_names, current_name
 from oarlock.machine.encoding.graph import Comparison, Difference, attributes, caches_of, holds
 from oarlock.machine.encoding.pydantic_models import fields_of
@@ -71,6 +73,7 @@ class DerivedPair:
         stored_settings: The settings that stay state, because an earlier snapshot has them.
         checksums: The checksum of each setting, and of each constant that commands could read.
         inputs: The names of those that commands could read.
+        facilities: The loggers, metrics and lazy settings in the constants, also in those of the parts.
         popped_sets: The sets from which commands take an item, in an order that no snapshot stores.
         is_new: Whether Oarlock 0.3 derives no snapshots for this class.
 
@@ -90,7 +93,10 @@ class DerivedPair:
         self.unstorable = {name: error for name, error in errors.items() if error}
         self.unstorable |= _replaced_parts(machine, self.unstorable)
         self.untyped = [
-            name for name in self.unstorable if name not in own or isinstance(hints[name], Exception)
+            name
+            for name in self.unstorable
+            if (name not in own or isinstance(hints[name], Exception))
+            and not facility_of(type(inspect.getattr_static(machine, name, None)))
         ]
         hints = {name: each for name, each in hints.items() if name not in self.unstorable}
         self.constants = frozenset(own.keys() - hints.keys())
@@ -103,6 +109,7 @@ class DerivedPair:
         self.stored_settings: frozenset[str] = frozenset()
         self.inputs: list[str] = []
         self.checksums: dict[str, int] = {}
+        self.facilities: list[Any] = [each for pair in self._pairs.values() for each in pair.facilities]
         self.popped_sets: list[str] = []
         self.is_new = True
         self._properties: list[str] = []
@@ -116,7 +123,7 @@ class DerivedPair:
                 "`snapshot` and `restore`"
             ]
         doubts += [f"in its part {name}, {pair.doubt}" for name, pair in self._pairs.items() if pair.doubt]
-        self.initial = InitialState(machine, self.constants, doubtful)
+        self.initial = InitialState(machine, self.constants, doubtful, self.facilities)
         self.doubt: str = doubts[0] if doubts else _doubt_about_copies(cls, self.initial)
         self._blank: dict[str, Any] = {}
         """The initial state, if the state machine as a whole cannot be copied."""
@@ -135,6 +142,7 @@ class DerivedPair:
         self.checksums = {
             name: checksum_of(own[name]) or 0 for name in sorted({*self.inputs, *self.settings})
         }
+        self.facilities += facilities_in(own[name] for name in self.constants.difference(doubtful))
         self.popped_sets = _popped_sets(own, changes)
         self.is_new = bool(shared or self.constants) or _has_state_as_cache(machine)
         properties = caches_of(cls) - declared_by(cls).caches

@@ -40,6 +40,7 @@ class InitialState:
     Args:
         constants: The attributes that are neither stored nor caches.
         doubtful: Those constants that commands could change after all. They are never copied.
+        facilities: The loggers and the like in the constants. They are treated like a cache's connections.
         copied: Whether a copy is needed. A plain battery has nothing to verify or to reset.
 
     Attributes:
@@ -54,6 +55,7 @@ class InitialState:
         machine: Any,
         constants: Collection[str] = (),
         doubtful: Collection[str] = (),
+        facilities: Iterable[Any] = (),
         *,
         copied: bool = True,
     ) -> None:
@@ -67,8 +69,8 @@ class InitialState:
         """The large caches that a twin does not need a copy of."""
         self._tables: set[str] = set()
         """The large caches that nothing changes, such as a catalogue."""
-        self._connections: list[Any] = []
-        """The objects in caches that belong to this process, and are never copied."""
+        self._connections = [*facilities]
+        """The objects in caches and constants that belong to this process, and are never copied."""
         self._shared: list[Any] = []
         self.copy: Any = None
         self.has_twins, self._is_copy_needed = False, copied
@@ -105,7 +107,7 @@ class InitialState:
         tables = self._unchanged_by([*COMMANDS, "query"], self._untouched)
         caches = {name: each for name, each in caches.items() if name not in tables}
         self._tables = {*tables}
-        self._connections = [each for cache in caches.values() for each in self._connections_in(cache)]
+        self._connections += [each for cache in caches.values() for each in self._connections_in(cache)]
         self._shared = [*self._connections, *tables.values(), *(own[name] for name in doubtful)]
         if self._is_copy_needed:
             self._copy_machine(is_whole=not doubtful)

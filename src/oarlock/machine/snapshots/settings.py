@@ -9,6 +9,7 @@ from typing import Any
 from oarlock.machine.analysis.contents import (
     Program,
     all_attributes,
+    facilities_in,
     is_fixed,
     is_immutable,
     is_larger,
@@ -20,7 +21,9 @@ from oarlock.machine.analysis.contents import (
     walk,
 )
 from oarlock.machine.analysis.reach import Reach
+from oarlock.machine.analysis.uses import Uses
 from oarlock.machine.declare import hooks_of, kind_of
+from oarlock.machine.encoding.facilities import facility_of
 from oarlock.machine.encoding.graph import OBJECT, Checksums, Token, caches_of, layout, token
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.parts import by_prefix
@@ -85,6 +88,8 @@ class Changes:
         """Whether no command can change an attribute that would otherwise be stored."""
         if name in self.uses.assigned or self.uses.mentions(_REFLECTION) or checksum_of(value) is None:
             return False
+        if reads_metrics(self.uses, facilities_in([value])):
+            return False
         return is_immutable(value) or (
             not self.uses.mentions(_INDIRECTION) and self.uses.only_reads(name, value)
         )
@@ -100,6 +105,8 @@ class Changes:
             return False
         if is_larger(value, _VALUES_MAX) or self.uses.calls(name, "acquire"):  # a lock may stay locked
             return False
+        if reads_metrics(self.uses, facilities := facilities_in([value])):
+            return False
         # The trial restore does not compare what a helper keeps in a cached property.
         helpers = [each for each in walk([value], outside_machines) if not is_machine(each)]
         if any(
@@ -109,7 +116,7 @@ class Changes:
         ):
             return False
         return (
-            (is_function or is_self_contained(value, self.program))
+            (is_function or is_self_contained(value, self.program, apart_from=facilities))
             and not self.could_change(name, value, state)
             and checksum_of(value) is not None
         )
@@ -149,6 +156,14 @@ class Changes:
         return all(each.leaves_alone(name, own[name]) for each in (self, restoring))
 
 
+def reads_metrics(uses: Uses, facilities: Iterable[Any]) -> bool:
+    """Whether code may read back a Prometheus metric among some facilities, which makes that state."""
+    return any(facility_of(type(each)).startswith("prometheus_client.") for each in facilities) and (
+        uses.mentions(["collect", "generate_latest", "get_sample_value"])
+        or any(uses.calls(name, "get") for name in ("_count", "_sum", "_value"))
+    )
+
+
 def _is_shared(name: str, own: dict[str, Any]) -> bool:
     others = (each for other, each in own.items() if other != name)
     return bool(ids := mutable_ids([own[name]])) and not ids.isdisjoint(mutable_ids(others))
@@ -172,8 +187,8 @@ def checksum_of(setting: Any, *, is_ordered: bool = False, token: Token = token)
     if is_larger(setting, _VALUES_MAX):
         return None
     try:
-        if machines := [*filter(is_machine, walk([setting], outside_machines))]:
-            setting = copy_of(setting, [(each, object()) for each in machines])
+        if others := [*filter(is_machine, walk([setting], outside_machines)), *facilities_in([setting])]:
+            setting = copy_of(setting, [(each, object()) for each in others])
         (sums := Checksums(2 * _VALUES_MAX, is_ordered=is_ordered, token=token)).add([setting])
         return checksum(sorted(each for each in sums.by_column().items() if "#" not in each[0]))
     except Exception:
