@@ -2,7 +2,7 @@
 
 Reading order: `machine` (the application's API), `backend` (what the dispatcher calls), `store` (where the
 database lies), `working_copy` (transactions), `connection` (statements and their errors), `statements` (what
-a statement does) and `rules` (which SQL is refused). The other modules, by their job:
+a statement does), `templates` (t-strings) and `rules` (which SQL is refused). The other modules, by job:
 
 - **Commands.** The leader runs each of its `calls` in a transaction of `drafts`, and `writer` notes the
   statements in a `recording`, or a large one in a `spool`. `epilogues`, `deferred_keys` and `written_tables`

@@ -17,8 +17,9 @@ from logging import Logger
 from numbers import Number
 from pathlib import Path, PurePath
 from re import Pattern
+from string.templatelib import Template
 from types import MethodType, NoneType
-from typing import TYPE_CHECKING, Any, ClassVar, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Self, overload
 from uuid import UUID
 
 from oarlock.errors import StorageError, UsageError
@@ -36,6 +37,7 @@ from oarlock.sqlite.calls import run_call, run_nested
 from oarlock.sqlite.capture import DatabaseCapture
 from oarlock.sqlite.connection import Cursor
 from oarlock.sqlite.store import Store
+from oarlock.sqlite.templates import bind
 
 Parameters = Sequence[Any] | Mapping[str, Any]
 
@@ -66,18 +68,34 @@ class Database:
         self._store = store
         self._warnings: dict[str, str] = {}
 
-    def execute(self, sql: str, parameters: Parameters = (), /) -> Cursor:
+    @overload
+    def execute(self, sql: Template, /) -> Cursor: ...
+    @overload
+    def execute(self, sql: str, parameters: Parameters = (), /) -> Cursor: ...
+    def execute(self, sql: str | Template, parameters: Parameters = (), /) -> Cursor:
         """Run one statement, as `sqlite3.Connection.execute` does.
+
+        The interpolations of a t-string are bound as parameters, and never become SQL text:
+        ``self.db.execute(t"select * from seats where code = {code}")``.
 
         Raises:
             sqlite3.Error: The statement has failed, for example because it violates a constraint.
             UsageError: The statement would end the transaction, or could differ between members. On a member,
                 it is also raised in a thread that runs no command, query or upgrade.
         """
+        if isinstance(sql, Template):
+            if parameters != ():
+                raise UsageError("a t-string takes no separate parameters: interpolate each value")
+            sql, parameters = bind(sql)
         return self._store.for_this_thread(sql).execute(sql, parameters)
 
     def executemany(self, sql: str, rows: Iterable[Parameters], /) -> Cursor:
         """Run an INSERT, UPDATE or DELETE once for each set of parameters."""
+        if isinstance(sql, Template):
+            raise UsageError(
+                "a t-string has the values of only one row: call `execute` for each row, or give "
+                "`executemany` a string with placeholders"
+            )
         return self._store.for_this_thread(sql).executemany(sql, rows)
 
     if not TYPE_CHECKING:
@@ -105,7 +123,7 @@ class SqliteMachine(StateMachine, Transactional):
             @oarlock.command
             def take(self, items: list[str]) -> None:
                 for item in items:
-                    self.db.execute("update stock set count = count - 1 where item = ?", (item,))
+                    self.db.execute(t"update stock set count = count - 1 where item = {item}")
 
     Without a replica, as in a unit test, an instance has a temporary database with all upgrades applied.
 
