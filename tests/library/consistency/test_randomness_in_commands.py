@@ -6,21 +6,31 @@ import datetime as dt
 import logging
 import random
 import re
+import sys
 import time
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from functools import partial
 from importlib.util import module_from_spec, spec_from_file_location
+from pathlib import Path
 from random import choice
-from uuid import UUID, uuid4
+from types import ModuleType
+from uuid import UUID, uuid4, uuid8
 
 import pydantic
 import pytest
+from django.utils.crypto import get_random_string
+from werkzeug import security
 
 import oarlock
 from oarlock.batteries import Dict, Parts
-from oarlock.library.consistency.randomness_in_commands import randomness_warnings, refuse_randomness
+from oarlock.library.consistency.randomness_in_commands import (
+    randomness_warnings,
+    refuse_randomness,
+    warn_of_randomness,
+)
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.analysis import reach
 from oarlock.server.processes import HOST, PortReservation
 
 utc_now = partial(datetime.now, UTC)
@@ -298,11 +308,145 @@ class Lazy(oarlock.StateMachine):
 """
 
 
-def test_a_source_behind_a_lazy_import_is_refused(tmp_path) -> None:
-    (file := tmp_path / "lazy_shop.py").write_text(LAZY)
-    spec = spec_from_file_location("lazy_shop", file)
+def module_with(source: str, file: Path) -> ModuleType:
+    file.parent.mkdir(exist_ok=True)
+    file.write_text(source)
+    spec = spec_from_file_location(file.stem, file)
     spec.loader.exec_module(module := module_from_spec(spec))
+    return module
+
+
+def test_a_source_behind_a_lazy_import_is_refused(tmp_path) -> None:
+    module = module_with(LAZY, tmp_path / "lazy_shop.py")
     assert sorted(refused_commands(module.Lazy())) == ["by_factory", "by_function", "by_module", "by_name"]
+
+
+FOR_TYPE_CHECKERS = """
+import dataclasses, time, typing, uuid, oarlock
+if typing.TYPE_CHECKING:
+    from decimal import Decimal
+
+def rounded(amount: Decimal) -> Decimal: return amount
+def stamped(amount: Decimal): return amount, time.time()
+
+@dataclasses.dataclass
+class Line:
+    amount: Decimal
+    id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)
+
+class Till(oarlock.StateMachine):
+    @oarlock.command
+    def beside(self) -> None: uuid.uuid4(), rounded(1)
+    @oarlock.command
+    def inside(self) -> None: stamped(1)
+    @oarlock.command
+    def by_default(self) -> None: Line(1)
+"""
+
+
+def test_a_type_that_only_type_checkers_import_hides_no_source(tmp_path) -> None:
+    till = module_with(FOR_TYPE_CHECKERS, tmp_path / "till.py").Till()
+    assert sorted(refused_commands(till)) == ["beside", "by_default", "inside"]
+
+
+def unreadable() -> None:
+    pass
+
+
+unreadable.__signature__ = "is no signature"
+
+
+class Opaque(oarlock.StateMachine):
+    @oarlock.command
+    def harmless(self) -> None:
+        unreadable()
+
+    @oarlock.command
+    def harmful(self) -> str:
+        unreadable()
+        return new_id()
+
+
+def test_a_function_that_cannot_be_searched_is_warned_of_and_hides_no_other() -> None:
+    assert refused_commands(Opaque()) == {"harmful": "uuid.uuid4()"}
+    warnings = "\n".join(randomness_warnings(MachineAdapter(Opaque())))
+    assert re.search(r"the search of unreadable at \S+ has failed with TypeError", warnings)
+    assert "uses uuid.uuid4()" in warnings
+
+
+def test_a_failure_of_the_whole_search_is_logged(caplog, monkeypatch) -> None:
+    adapter = MachineAdapter(Careful())
+    monkeypatch.delattr(reach.Reach, "_look_up")
+    warn_of_randomness(adapter)
+    assert re.search(r"in the commands of \S*Careful has failed with AttributeError", caplog.text)
+
+
+in_tenant = partial(uuid8, 1, 2)
+
+
+class WithLibraries(oarlock.StateMachine):
+    @oarlock.command
+    def by_django(self) -> str:
+        return get_random_string(8)
+
+    @oarlock.command
+    def by_werkzeug(self, password: str) -> str:
+        return security.generate_password_hash(password)
+
+    @oarlock.command
+    def by_uuid8(self, block: int) -> UUID:
+        return uuid8(block)
+
+    @oarlock.command
+    def from_arguments(self, block: int, hashed: str) -> tuple[str, UUID, bool]:
+        return uuid8(1, 2, c=block).hex.upper(), in_tenant(block), security.check_password_hash(hashed, "")
+
+
+def test_the_usual_sources_of_libraries_are_refused() -> None:
+    assert refused_commands(WithLibraries()) == {
+        "by_django": "django.utils.crypto.get_random_string()",
+        "by_werkzeug": "werkzeug.security.generate_password_hash()",
+        "by_uuid8": "uuid.uuid8()",
+    }
+
+
+ID_LIBRARIES = {
+    "ulid": "class ULID: pass",
+    "shortuuid": "class ShortUUID:\n def uuid(self, name=None): pass\nuuid = ShortUUID().uuid",
+    "nanoid": "def generate(size=21): pass",
+    "templates": "def generate(): pass",
+}
+"""Stand-ins that export their names as the real packages do. The search never calls them."""
+WITH_IDS = """
+import dataclasses, oarlock, shortuuid, templates
+from nanoid import generate
+from ulid import ULID
+
+@dataclasses.dataclass
+class Row:
+    id: ULID = dataclasses.field(default_factory=ULID)
+
+class Ids(oarlock.StateMachine):
+    @oarlock.command
+    def by_ulid(self) -> None: str(ULID())
+    @oarlock.command
+    def by_default(self) -> None: Row()
+    @oarlock.command
+    def by_shortuuid(self) -> None: shortuuid.uuid()
+    @oarlock.command
+    def by_nanoid(self) -> None: generate(size=8)
+    @oarlock.command
+    def given(self, id: bytes) -> None:
+        isinstance(ULID(id), ULID), ULID.from_bytes(id), shortuuid.uuid(name="a"), templates.generate()
+"""
+
+
+def test_a_library_for_ids_is_refused_unless_its_arguments_decide_the_id(tmp_path, monkeypatch) -> None:
+    for name, source in ID_LIBRARIES.items():
+        monkeypatch.setitem(sys.modules, name, module_with(source, tmp_path / "site-packages" / f"{name}.py"))
+    ids = module_with(WITH_IDS, tmp_path / "ids.py").Ids
+    assert sorted(refused_commands(ids())) == ["by_default", "by_nanoid", "by_shortuuid", "by_ulid"]
+    assert not any("command given" in each for each in randomness_warnings(MachineAdapter(ids())))
 
 
 def test_the_refusal_names_the_part_and_the_line() -> None:

@@ -17,7 +17,7 @@ from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.analysis.contents import Program
+from oarlock.machine.analysis.contents import Program, describe
 from oarlock.machine.analysis.reach import Reach
 from oarlock.machine.analysis.sources import Source, sources_from
 from oarlock.machine.analysis.uses import called_as, codes_in, names_in
@@ -32,6 +32,7 @@ _ADVICE = (
     "Pass times and random values to a command as arguments, measure durations with oarlock.now(), and take "
     "the `min` of a set"
 )
+_CHECK_ADVICE = "Check that code yourself, or with the pytest fixture `storm`"
 
 
 def refuse_randomness(adapter: MachineAdapter) -> None:
@@ -40,7 +41,7 @@ def refuse_randomness(adapter: MachineAdapter) -> None:
         return
     program, found = Program(_classes_of(adapter)), []
     for command in _commands_of(adapter, with_exempt=False):
-        with suppress(Exception):  # Looking at a program can run any of its code, and only proof counts.
+        with suppress(Exception):  # Only proof counts, and `warn_of_randomness` reports the failure.
             if certain := [each for each in _sources_of(command, program) if each.is_certain]:
                 found.append(f"the command {command.name} uses {certain[0].text}")
     if found:
@@ -66,12 +67,20 @@ def randomness_warnings(adapter: MachineAdapter, *, with_exempt: bool = True) ->
             continue
         named = (source for function in _called_by(method, by_name) for source in sources[function])
         for source in (*_sources_of(command, program), *named):
-            warnings.setdefault(
-                source.text,
-                f"the command {command.name} {'uses' if source.is_certain else 'may use'} {source.text}, "
-                f"which gives a different value on each member and after each restart. {_ADVICE}",
-            )
+            warnings.setdefault(source.text, _warning(command, source))
     return list(warnings.values())
+
+
+def _warning(command: BoundCommand, source: Source) -> str:
+    if source.failure:
+        return (
+            f"the command {command.name} may use the clock or randomness unnoticed, because the search of "
+            f"{source.text} has failed with {source.failure}. {_CHECK_ADVICE}"
+        )
+    return (
+        f"the command {command.name} {'uses' if source.is_certain else 'may use'} {source.text}, "
+        f"which gives a different value on each member and after each restart. {_ADVICE}"
+    )
 
 
 def _classes_of(adapter: MachineAdapter) -> list[type]:
@@ -105,6 +114,13 @@ def _called_by(method: FunctionType, by_name: dict[str, list[FunctionType]]) -> 
 
 def warn_of_randomness(adapter: MachineAdapter) -> None:
     """Log the `randomness_warnings` of the commands that are not exempt."""
-    with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
+    try:
         for warning in randomness_warnings(adapter, with_exempt=False):
-            _log.warning("%s. If that value is harmless, declare the command with %s", warning, HOW_TO_EXEMPT)
+            _log.warning("%s. If that is harmless, declare the command with %s", warning, HOW_TO_EXEMPT)
+    except Exception as error:  # Looking at a program can run any of its code, and this is only advice.
+        _log.warning(
+            "the search for the clock and for randomness in the commands of %s has failed with %s. %s",
+            adapter.commands.label,
+            describe(error),
+            _CHECK_ADVICE,
+        )

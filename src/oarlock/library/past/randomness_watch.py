@@ -8,16 +8,15 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from datetime import date
 from random import Random
 from types import FrameType
 from typing import Any
 
+from oarlock.machine.analysis.source_names import may_be_source_name
+
 _BYSTANDERS = ("logging.", "oarlock.", "sqlalchemy.engine.", "sqlalchemy.pool.", "sqlalchemy.sql.compiler.")
 """These modules read the clock for their own records."""
 _SQL_FUNCTIONS = "oarlock.sqlite.volatile."
-_OF_DATES = frozenset({"now", "today", "utcnow"})
-_OF_HOSTS = frozenset({"gethostname", "getpid", "getrandom", "uname", "urandom"})
 
 
 def watch_for_randomness[T](function: Callable[[], T]) -> tuple[T, bool]:
@@ -43,8 +42,6 @@ def watch_for_randomness[T](function: Callable[[], T]) -> tuple[T, bool]:
 
 def _is_source(built_in: Any) -> bool:
     owner, name = getattr(built_in, "__self__", None), built_in.__name__
-    if name in _OF_DATES:
-        return isinstance(owner, type) and issubclass(owner, date)
-    if getattr(built_in, "__module__", None) in ("time", "_uuid"):
-        return name not in ("mktime", "sleep", "strptime")
-    return name in _OF_HOSTS or (name in ("getrandbits", "random") and issubclass(type(owner), Random))
+    if issubclass(type(owner), Random):
+        return name in ("getrandbits", "random")  # All other methods that draw call these.
+    return may_be_source_name(f"{getattr(built_in, '__module__', None)}.{name}")

@@ -12,28 +12,8 @@ from typing import Any
 
 from oarlock.machine.analysis.contents import Program
 from oarlock.machine.analysis.reach import Reach, default_factories
+from oarlock.machine.analysis.source_names import FUNCTIONS, MODULES
 from oarlock.machine.analysis.uses import CONSTRUCTORS, assignments_in, called_as, codes_in
-
-_MODULES = frozenset(["random", "secrets", "tempfile", "time"])
-_FUNCTIONS = frozenset(
-    [
-        *("generate", "generate_key", "gensalt", "getpid", "getrandom", "urandom"),
-        *("now", "today", "utcnow", "uuid1", "uuid4", "uuid6", "uuid7"),
-    ]
-)
-_STEADY = frozenset(
-    ["asctime", "compare_digest", "ctime", "gmtime", "localtime", "mktime", "sleep", "strftime", "strptime"]
-)
-"""The functions of `_MODULES` whose result usually follows from their arguments."""
-
-
-def is_source_name(path: str) -> bool:
-    """Whether a full name, such as `uuid.uuid4`, surely belongs to a source of randomness or of the time."""
-    owner, _, name = path.rpartition(".")
-    if owner in _MODULES:
-        # `random.Random(seed)` is deterministic.
-        return name == "SystemRandom" or (name.islower() and name not in _STEADY)
-    return name in _FUNCTIONS and name != "generate"  # Many libraries mean something else by that word.
 
 
 def drawn_attributes(cls: type) -> set[str]:
@@ -41,7 +21,7 @@ def drawn_attributes(cls: type) -> set[str]:
     constructors = [vars(base)[name] for base in cls.__mro__ for name in CONSTRUCTORS if name in vars(base)]
     factories = dict(default_factories(cls))
     functions = Reach(Program([cls]), [cls, *constructors, *factories.values()]).functions
-    drawn, size = {*_MODULES, *_FUNCTIONS}, 0
+    drawn, size = {*MODULES, *FUNCTIONS}, 0
     for function in functions:  # as after `from random import choice`
         drawn.update(name for name in _names_of(function) if _is_source(function.__globals__.get(name)))
     while size < (size := len(drawn)):
@@ -59,7 +39,7 @@ def _is_source(value: Any) -> bool:
     if type(value).__module__ != "builtins":  # any other object may be a proxy
         return False
     modules = (getattr(value, "__module__", None), type(getattr(value, "__self__", None)).__module__)
-    return _name(value) in _MODULES | _FUNCTIONS or not _MODULES.isdisjoint(modules)
+    return _name(value) in MODULES | FUNCTIONS or not MODULES.isdisjoint(modules)
 
 
 def _names_of(function: FunctionType) -> set[str]:

@@ -111,9 +111,7 @@ class Reach:
                 self._add(field, factory)
 
     def _visit_function(self, function: FunctionType) -> None:
-        # The methods that `dataclass` and attrs write have no file, and belong to no class statement.
-        is_generated = function.__code__.co_filename[:1] == "<" and function.__code__.co_qualname[:2] == "__"
-        if is_generated or not self._program.has(function.__globals__.get("__name__", function.__module__)):
+        if not is_written_in(self._program, function):
             return
         self.functions.append(function)
         run_lazy_imports(function)
@@ -161,6 +159,13 @@ class Reach:
         self._left.append((name, value))
         if not issubclass(type(value), FunctionType | type | ModuleType):
             self.data.append((name, value))
+
+
+def is_written_in(program: Program, function: FunctionType) -> bool:
+    """Whether a function is part of the application's source."""
+    # The methods that `dataclass` and attrs write have no file, and belong to no class statement.
+    is_generated = function.__code__.co_filename[:1] == "<" and function.__code__.co_qualname[:2] == "__"
+    return not is_generated and program.has(function.__globals__.get("__name__", function.__module__))
 
 
 def _samples_of(items: list[Any]) -> list[Any]:

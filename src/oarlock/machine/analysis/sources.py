@@ -1,7 +1,7 @@
 """Finds what a function uses that differs between members: the clock, randomness, and the order of a set.
 
 A class is refused for what is found here. So unlike `Reach`, this search only follows a call whose target
-it knows: that of a method of `self`, of a global function, or of a default factory.
+it knows: that of a method of `self`, of a global function, of a default factory, or of a record's hook.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ from functools import partial
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from oarlock.machine.analysis.contents import Program, globals_of, loaded_module, package_of
-from oarlock.machine.analysis.randomness import is_source_name
-from oarlock.machine.analysis.reach import default_factories
+from oarlock.machine.analysis.contents import Program, describe, globals_of, loaded_module, package_of
+from oarlock.machine.analysis.hooks import field_names, hooks_of
+from oarlock.machine.analysis.reach import default_factories, is_written_in
+from oarlock.machine.analysis.source_names import is_source_name
 from oarlock.machine.analysis.uses import (
     Reference,
     classes_called_in,
@@ -23,12 +24,13 @@ from oarlock.machine.analysis.uses import (
     fallback_lines,
     references_in,
 )
-from oarlock.machine.annotations import attribute_hints
+from oarlock.machine.annotations import attribute_hints, signature_of
 from oarlock.machine.direct_calls import original_function
-from oarlock.machine.encoding.records import Record, style_of
 
 _SELF = "<self>"
 """The root of the paths that begin with the first parameter of a method."""
+_BUILT = "<built>"
+"""The same for a hook, whose first parameter is the new object or its class."""
 _WALL_CLOCK = ("time.time", "time.time_ns", "time.clock_gettime", "time.clock_gettime_ns")
 _SEEDING = ("random.seed", "random.setstate")
 
@@ -41,6 +43,8 @@ class Source(NamedTuple):
     place: str
     is_certain: bool
     """False if the value may be harmless, or if the function only names the source without calling it."""
+    failure: str = ""
+    """Why the search has not got through the function that `what` then names."""
 
     @property
     def text(self) -> str:
@@ -53,6 +57,10 @@ class _Callee(NamedTuple):
     """Whether its first parameter is the state machine."""
     is_certain: bool = True
     """False behind a default factory whose field the caller may have given."""
+    builds: type | None = None
+    """The class whose hook it is."""
+    lines: frozenset[int] | None = None
+    """For a hook, the only lines whose sources are certain."""
 
 
 class Default(NamedTuple):
@@ -65,8 +73,22 @@ class Default(NamedTuple):
     is_certain: bool
 
 
+class _Construction(NamedTuple):
+    cls: type
+    line: int | None
+    omitted: list[str] | None
+    """The fields that the call leaves out. None for one like `Order(**form)`, which may leave out any."""
+
+    def defaults(self) -> Iterator[Default]:
+        for field, factory in default_factories(self.cls):
+            if self.omitted is None or field in self.omitted:
+                yield Default(self.cls, field, factory, self.line, is_certain=self.omitted is not None)
+
+
 def sources_from(function: Any, program: Program, machine: Any = None) -> list[Source]:
     """Return the sources in a function of the application, and in those that it plainly calls.
+
+    A function that cannot be searched to its end gives a `Source` with a `failure`, and the search goes on.
 
     Args:
         machine: The state machine, if the function is one of its methods.
@@ -74,14 +96,20 @@ def sources_from(function: Any, program: Program, machine: Any = None) -> list[S
     sources: list[Source] = []
     callees = [*_callees_behind(function, program, is_method=machine is not None)]
     for callee in callees:
-        # A helper may only use a source for callers that give no value. A command's caller can be anybody.
-        optional = set() if callee is callees[0] else fallback_lines(callee.function)
-        for found in _findings_in(callee, program, machine, optional):
-            found = found if callee.is_certain else found._replace(is_certain=False)
-            if isinstance(found, Source):
-                sources.append(found)
-            elif found not in callees:
-                callees.append(found)
+        try:
+            # A helper may only use a source for callers that give no value. A command's caller is anybody.
+            optional = set() if callee is callees[0] else fallback_lines(callee.function)
+            for line, found in _findings_in(callee, program, machine, optional):
+                if not callee.is_certain or (callee.lines is not None and line not in callee.lines):
+                    found = found._replace(is_certain=False)
+                if isinstance(found, Source):
+                    sources.append(found)
+                elif found not in callees:
+                    callees.append(found)
+        except Exception as error:  # Looking at a program can run any of its code.
+            code = callee.function.__code__
+            place = f"{code.co_filename}:{code.co_firstlineno}"
+            sources.append(Source(code.co_qualname, place, is_certain=False, failure=describe(error)))
     is_seeded = any(each.what.removesuffix("()") in _SEEDING for each in sources)
     return [
         each._replace(is_certain=False) if is_seeded and package_of(each.what) == "random" else each
@@ -91,35 +119,50 @@ def sources_from(function: Any, program: Program, machine: Any = None) -> list[S
 
 def _findings_in(
     callee: _Callee, program: Program, machine: Any, skipped: set[int]
-) -> Iterator[Source | _Callee]:
+) -> Iterator[tuple[int | None, Source | _Callee]]:
+    """Yield the sources that a function uses, and the functions that it calls, each with its line."""
     function, code = callee.function, callee.function.__code__
-    values: dict[str, Any] = {_SELF: machine}
+    values: dict[str, Any] = {_SELF: machine, _BUILT: callee.builds}
 
     def path_of(value: Any) -> str:
         values[path := _path_of(value)] = value
         return path
 
-    own = {code.co_varnames[0]: _SELF} if callee.is_method and code.co_argcount else {}
+    root = _SELF if callee.is_method else _BUILT if callee.builds else ""
+    own = {code.co_varnames[0]: root} if code.co_argcount else {}
     for reference in references_in(function, path_of, own):
-        if reference.line in skipped:
+        if (line := reference.line) in skipped:
             continue
-        path, place = reference.path, f"{code.co_filename}:{reference.line}"
+        path, place = reference.path, f"{code.co_filename}:{line}"
         if name := _set_picked_from(reference, machine):
-            yield Source(f"the order of the set {name}", place, is_certain=True)
-        elif _is_source(path, program):
-            yield Source(f"{path}()", place, reference.is_called and _is_harmful(path))
+            yield line, Source(f"the order of the set {name}", place, is_certain=True)
+        elif _is_source(path, program, reference.arguments):
+            yield line, Source(f"{path}()", place, reference.is_called and _is_harmful(path))
         elif reference.is_called and _is_source(held := _held_in(path, machine), program):
-            yield Source(f"{held}()", place, is_certain=False)  # The attribute may get another value.
+            yield line, Source(f"{held}()", place, is_certain=False)  # The attribute may get another value.
         elif reference.is_called or type(_value_at(path, values)) is property:
             is_own = path.rpartition(".")[0] == _SELF
-            yield from _callees_behind(_value_at(path, values), program, is_method=is_own)
-    for default in _defaults_in(function):
-        if _is_source(path := _path_of(default.factory), program):
-            place = f"{code.co_filename}:{default.line}"
-            yield Source(f"{path}()", place, default.is_certain and _is_harmful(path))
-        else:
+            for each in _callees_behind(_value_at(path, values), program, is_method=is_own):
+                yield line, each
+    yield from _findings_in_constructions(function, program)
+
+
+def _findings_in_constructions(
+    function: FunctionType, program: Program
+) -> Iterator[tuple[int | None, Source | _Callee]]:
+    """Like `_findings_in`, for the default factories and the hooks of the objects that a function builds."""
+    for built in _constructions_in(function):
+        line = built.line
+        for default in built.defaults():
+            if _is_source(path := _path_of(default.factory), program):
+                place = f"{function.__code__.co_filename}:{line}"
+                yield line, Source(f"{path}()", place, default.is_certain and _is_harmful(path))
             for each in _callees_behind(default.factory, program, is_method=False):
-                yield each._replace(is_certain=default.is_certain)
+                yield line, each._replace(is_certain=default.is_certain)
+        for hook in hooks_of(built.cls):
+            for each in _callees_behind(hook.function, program, is_method=False):
+                lines = hook.filling_lines(each.function, built.cls, built.omitted or ())
+                yield line, each._replace(builds=built.cls if hook.is_method else None, lines=lines)
 
 
 def _held_in(path: str, machine: Any) -> str:
@@ -128,9 +171,10 @@ def _held_in(path: str, machine: Any) -> str:
     return _path_of(vars(machine).get(name)) if root == _SELF else ""
 
 
-def _is_source(path: str, program: Program) -> bool:
+def _is_source(path: str, program: Program, arguments: int | None = 0) -> bool:
     module = package_of(path)
-    return is_source_name(path) and module not in ("oarlock", _SELF) and not program.has(module)
+    is_own = module in ("oarlock", _SELF, _BUILT)
+    return is_source_name(path, arguments) and not is_own and not program.has(module)
 
 
 def _is_harmful(path: str) -> bool:
@@ -147,7 +191,7 @@ def _callees_behind(value: Any, program: Program, *, is_method: bool) -> Iterato
         value, is_method = value.__func__, is_method and type(value) is classmethod
     if type(value) is FunctionType:
         value = inspect.unwrap(value)
-    if type(value) is FunctionType and program.has(value.__globals__.get("__name__", value.__module__)):
+    if type(value) is FunctionType and is_written_in(program, value):
         yield _Callee(value, is_method)
 
 
@@ -155,7 +199,9 @@ def _path_of(value: Any) -> str:
     """Return the full name of a module, a class or a function. Any other object may be a lazy proxy."""
     cls = type(value)
     if cls is partial:
-        return _path_of(value.func)
+        path = _path_of(value.func)
+        # The arguments of `partial(uuid8, 1, 2)` count together with those of a later call.
+        return path if is_source_name(path, None) or not (value.args or value.keywords) else ""
     if issubclass(cls, ModuleType):
         return str(globals_of(value).get("__name__", ""))
     if cls is not type and cls not in (FunctionType, BuiltinFunctionType, MethodType):
@@ -204,7 +250,7 @@ def _names_strings(hint: Any) -> bool:
 
 def random_defaults(function: FunctionType, program: Program) -> Iterator[Default]:
     """Yield the defaults that a function may leave to a record, and for whose use it would be refused."""
-    for default in _defaults_in(function):
+    for default in (each for built in _constructions_in(function) for each in built.defaults()):
         if _is_source(path := _path_of(default.factory), program):
             if _is_harmful(path):
                 yield default
@@ -212,18 +258,16 @@ def random_defaults(function: FunctionType, program: Program) -> Iterator[Defaul
             yield default
 
 
-def _defaults_in(function: FunctionType) -> Iterator[Default]:
-    """Yield the default factories that may run when a function builds a record."""
+def _constructions_in(function: FunctionType) -> Iterator[_Construction]:
+    """Yield the calls with which a function builds an object of a global class."""
     plain = []
     for code in codes_in(function.__code__):
         for cls, positional, keywords, line in classes_called_in(code, function.__globals__):
             plain.append((cls, line))
-            for field, factory in _factories_used(cls, positional, keywords):
-                yield Default(cls, field, factory, line, is_certain=True)
+            yield _Construction(cls, line, _omitted_fields(cls, positional, keywords))
     for cls, line in _classes_built_in(function):
-        if (cls, line) not in plain:  # `Order(**form)` may leave out any field.
-            for field, factory in default_factories(cls):
-                yield Default(cls, field, factory, line, is_certain=False)
+        if (cls, line) not in plain:
+            yield _Construction(cls, line, None)
 
 
 def _classes_built_in(function: FunctionType) -> Iterator[tuple[type, int | None]]:
@@ -241,16 +285,14 @@ def _classes_built_in(function: FunctionType) -> Iterator[tuple[type, int | None
             yield cls, reference.line
 
 
-def _factories_used(cls: Any, positional: int, keywords: Sequence[str]) -> list[tuple[str, Any]]:
-    """Return the fields that a call leaves out, with their default factories."""
-    factories = dict(default_factories(cls))
-    if not factories or (style := style_of(cls)) is None:
+def _omitted_fields(cls: type, positional: int, keywords: Sequence[str]) -> list[str]:
+    """Return the fields that a call surely leaves out."""
+    if not (fields := field_names(cls)):
         return []
     try:
-        fields = Record(cls, style).names
-        given = inspect.signature(cls).bind_partial(*range(positional), **dict.fromkeys(keywords)).arguments
-    except TypeError, ValueError, NameError:  # The class is no valid record, or the call does not fit.
+        given = signature_of(cls).bind_partial(*range(positional), **dict.fromkeys(keywords)).arguments
+    except TypeError, ValueError:  # The class has no signature, or the call does not fit.
         return []
-    if not fields.issuperset(given):  # An alias may stand for any field.
+    if not given.keys() <= {*fields}:  # An alias or an `InitVar` may stand for any field.
         return []
-    return [(name, factory) for name, factory in factories.items() if name not in given]
+    return [name for name in fields if name not in given]

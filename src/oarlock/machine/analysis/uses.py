@@ -12,7 +12,6 @@ from __future__ import annotations
 import builtins
 import dis
 import enum
-import inspect
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -21,6 +20,7 @@ from types import CodeType, FunctionType, ModuleType, TracebackType
 from typing import Any, NamedTuple
 
 from oarlock.machine.analysis.contents import FrozenDict, is_fixed, items_of
+from oarlock.machine.annotations import signature_of
 from oarlock.machine.encoding.graph import OBJECT, attributes, layout
 from oarlock.machine.instructions import steps_of
 
@@ -52,6 +52,10 @@ _READING_FUNCTIONS = frozenset(
     ]
 )
 CONSTRUCTORS = frozenset(["__init__", "__new__", "__post_init__", "__attrs_post_init__", "model_post_init"])
+_STATEMENT_ENDS = ("STORE_", "POP_TOP", "POP_JUMP", "RETURN_VALUE", "RAISE_VARARGS")
+_SETTERS = frozenset(["__setattr__", "force_setattr", "setattr", "setdefault"])
+RESULT = "<result>"
+"""The target of a `return` statement: see `Store`."""
 
 
 class _Place(NamedTuple):
@@ -92,9 +96,9 @@ def passed_attributes(code: CodeType) -> set[str]:
     return {step.argval for step in loads} - {step.argval for step in loads if _start_of(step) in calls}
 
 
-def _starts_of_calls(steps: Iterable[dis.Instruction]) -> set[tuple[int | None, int | None] | None]:
-    """Return where the calls begin in the source, which is where their functions begin."""
-    return {_start_of(step) for step in steps if step.opname.startswith("CALL")}
+def _starts_of_calls(steps: Sequence[dis.Instruction]) -> dict[object, dis.Instruction]:
+    """Return the first call that begins at each place in the source, which is where its function begins."""
+    return {_start_of(step): step for step in reversed(steps) if step.opname.startswith("CALL")}
 
 
 def _start_of(step: dis.Instruction) -> tuple[int | None, int | None] | None:
@@ -133,6 +137,70 @@ def _names_of(step: dis.Instruction) -> list[str]:
     return [step.argval] if type(step.argval) is str and step.opname not in _CONSTANTS else []
 
 
+class Store(NamedTuple):
+    """A statement that keeps a value."""
+
+    targets: set[str]
+    """Attributes, literal keys, and `RESULT`."""
+    lines: set[int]
+    """The lines that compute the value, also by way of local variables."""
+    conditions: set[str]
+    """The attributes and literal strings in the tests that decide whether those lines run."""
+
+
+def stores_in(code: CodeType) -> Iterator[Store]:
+    """Yield what each statement of a function keeps."""
+    variables: dict[str, Store] = {}
+    steps, pieces = steps_of(code), [*_statements_in(code)]
+    for number, piece in enumerate(pieces):
+        store = Store(_targets_of(piece), {line for each in piece if (line := _line_of(each))}, set())
+        for earlier in pieces[: number + 1]:
+            for at, test in enumerate(earlier):
+                if _is_condition(test) and (earlier is piece or _decides(test, piece[0], steps)):
+                    store.conditions.update(_labels_in(earlier[:at]))
+        for step in piece:
+            if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")) and step.argval in variables:
+                store.lines.update(variables[step.argval].lines)
+                store.conditions.update(variables[step.argval].conditions)
+        if piece[-1].opname in ("STORE_FAST", "STORE_DEREF"):
+            variables[piece[-1].argval] = store
+        yield store
+
+
+def _statements_in(code: CodeType) -> Iterator[list[dis.Instruction]]:
+    """Split a function into simple statements and tests. Those on one line stay together."""
+    steps, start = steps_of(code), 0
+    for end, step in enumerate(steps, 1):
+        ends_line = end == len(steps) or _line_of(steps[end]) != _line_of(step)
+        if ends_line and step.opname.startswith(_STATEMENT_ENDS):
+            yield steps[start:end]
+            start = end
+
+
+def _targets_of(piece: list[dis.Instruction]) -> set[str]:
+    targets = {step.argval for step in piece if step.opname == "STORE_ATTR"}
+    if any(a.opname not in _CONSTANTS and b.opname == "RETURN_VALUE" for a, b in pairwise(piece)):
+        targets.add(RESULT)
+    sets_key = any(step.opname == "STORE_SUBSCR" or _SETTERS.intersection(_names_of(step)) for step in piece)
+    if sets_key or RESULT in targets:  # as in `data["id"] = …` and `return data | {"id": …}`
+        targets |= _labels_in(step for step in piece if step.opname in _CONSTANTS)
+    return targets
+
+
+def _labels_in(steps: Iterable[dis.Instruction]) -> set[str]:
+    """Return the attributes and literal strings that some instructions load."""
+    loads = (step for step in steps if step.opname in ("LOAD_ATTR", *_CONSTANTS))
+    return {step.argval for step in loads if type(step.argval) is str}
+
+
+def _decides(test: dis.Instruction, later: dis.Instruction, steps: Sequence[dis.Instruction]) -> bool:
+    """Whether a function may get past a later instruction because of a test, other than by raising."""
+    branch = [step for step in steps if test.offset < step.offset < test.argval]
+    jumps = [test, *(step for step in branch if step.opname == "JUMP_FORWARD")]
+    leaves = any(step.opname in ("RETURN_VALUE", "JUMP_BACKWARD") for step in branch)
+    return leaves or any(step.argval > later.offset for step in jumps)
+
+
 def called_as(function: FunctionType) -> str:
     """Return the name by which code calls a function. For a constructor, that is the name of its class."""
     path = function.__qualname__.split(".")
@@ -147,6 +215,8 @@ class Reference(NamedTuple):
     is_called: bool
     takes_first: bool
     """Whether the value is the argument of `next(iter(…))`."""
+    arguments: int | None
+    """How many the call has. None if it has `*` or `**`, or if there is no call."""
 
 
 def references_in(
@@ -173,9 +243,9 @@ def references_in(
                 variables[step.argval] = path  # which is empty, except after an import or for an alias
             elif path:
                 takes_first = step.opname == "CALL" and _follows_next_of_iter(_Place(steps, start))
-                yield Reference(
-                    path, _line_of(steps[start]), _start_of(steps[number - 1]) in calls, takes_first
-                )
+                call = calls.get(_start_of(steps[number - 1]))
+                arguments = call.arg if call is not None and call.opname in ("CALL", "CALL_KW") else None
+                yield Reference(path, _line_of(steps[start]), call is not None, takes_first, arguments)
             path, start = "", number
             if step.opname == "LOAD_GLOBAL":
                 path = path_of(function.__globals__.get(step.argval))
@@ -189,7 +259,7 @@ def references_in(
 
 def fallback_lines(function: FunctionType) -> set[int]:
     """Return each line that tests a parameter with the default None, as in `at or now()`, and the next."""
-    parameters = inspect.signature(function).parameters.values()
+    parameters = signature_of(function).parameters.values()
     optional, steps = {each.name for each in parameters if each.default is None}, steps_of(function.__code__)
     loads = (step for step in steps if step.opname.startswith("LOAD_FAST") and step.argval in optional)
     tests = {*map(_line_of, loads)} & {_line_of(step) for step in steps if "_IF_" in step.opname}
