@@ -34,9 +34,10 @@ FORMER_RELEASES = (
     pytest.param(RELEASE_0_7, id="0.7"),
     pytest.param(RELEASE_0_8, id="0.8"),
     pytest.param(RELEASE_0_9, id="0.9"),
+    pytest.param(RELEASE_0_10, id="0.10"),
 )
 """The releases that are no peers of today's, but whose data opens."""
-PEER_RELEASES = (pytest.param(RELEASE_0_10, id="0.10"), pytest.param(RELEASE_0_11, id="0.11"))
+PEER_RELEASES = (pytest.param(RELEASE_0_11, id="0.11"),)
 """The releases whose members, clients and workers work with today's, as parameters of a test or a fixture."""
 _ROOT = Path(__file__).parents[1]
 

@@ -1,14 +1,12 @@
 """A member of a small replicated state machine, with a client that records a history. Runs on any release.
 
 Usage: replicated_registers.py NAME DATA_DIR INITIAL_CLUSTER HISTORY. On SIGTERM the client stops first.
-The environment variable `NO_BUILD` adds ``build=False``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-import os
 import random
 import signal
 import sys
@@ -104,7 +102,6 @@ async def main(name: str, data_dir: str, initial_cluster: str, history: str) -> 
         initial_cluster=initial_cluster,
         request_timeout=60.0,
         snapshots=oarlock.SnapshotPolicy(entries=10, trailing_entries=5, ratio=0.0),
-        build=False if "NO_BUILD" in os.environ else None,
     )
     with Path(history).open("a", buffering=1) as file:  # noqa: ASYNC230
         async with replica:

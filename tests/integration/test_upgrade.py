@@ -33,8 +33,6 @@ ROUNDS = int(os.environ.get("ROUNDS", "0"))
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300 * (ROUNDS + 1))]
 
 TODAY: Mapping[str, str] = {}
-WITHOUT_BUILD = {"NO_BUILD": "1"}
-"""The first step of a rollback, for a class of objects."""
 SNAPSHOTS = ("--snapshot-count", "10")
 MISSED = 10
 """Number of writes that a member misses, so that it needs a snapshot."""
@@ -186,7 +184,7 @@ async def test_programs_with_a_replica_are_upgraded_and_go_back(
     older: Mapping[str, str], tmp_path: Path
 ) -> None:
     async with programs(tmp_path, older) as members:
-        async for member in restarts(members, TODAY, WITHOUT_BUILD, older):
+        async for member in restarts(members, TODAY, older):
             await members[members.index(member) - 1].progress()
             member.start()
             await member.progress()

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.server.processes import HOST, PortReservation
-from tests.older_release import RELEASE_0_8, RELEASE_0_10, environment_of
+from tests.older_release import RELEASE_0_8, RELEASE_0_11, environment_of
 from tests.polling import PATIENCE, insist
 
 pytestmark = pytest.mark.peers
@@ -242,7 +242,7 @@ def test_members_that_have_all_crashed_do_not_wait_for_each_other(shops: Shops) 
 
 
 def test_a_member_takes_the_state_of_a_leader_of_the_previous_release(shops: Shops, tmp_path_factory) -> None:
-    shops.start("abc", OLD, environment_of(RELEASE_0_10, tmp_path_factory))
+    shops.start("abc", OLD, environment_of(RELEASE_0_11, tmp_path_factory))
     shops.stop("c")
     shops.load("a", "rounded")
     shops.running["a"].ask("rest")

@@ -19,7 +19,7 @@ import oarlock
 from oarlock.machine import CaptureFailed
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite import rebuild, space
-from tests.older_release import RELEASE_0_7, RELEASE_0_10, environment_of
+from tests.older_release import RELEASE_0_7, RELEASE_0_11, environment_of
 from tests.platforms import not_on_windows
 from tests.polling import PATIENCE
 from tests.sqlite.members import Bank, IndexedBank, Member, Script
@@ -167,7 +167,7 @@ path.write_bytes(member.snapshot())
 def test_the_previous_release_has_the_same_results_checksums_and_snapshots(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    path, environment = tmp_path / "snapshot", os.environ | environment_of(RELEASE_0_10, tmp_path_factory)
+    path, environment = tmp_path / "snapshot", os.environ | environment_of(RELEASE_0_11, tmp_path_factory)
     member = Member(Script())
     for statements in (FILL, [f"{NUMBERS} insert into big (body) select zeroblob(4000) from n"]):
         command = [sys.executable, "-c", IN_THE_RELEASE, path, *statements, DELETE, *LOOK]

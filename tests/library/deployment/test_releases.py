@@ -99,9 +99,6 @@ def test_with_default_arguments_a_cluster_is_upgraded_edited_and_rolled_back(
     servers.until_all(in_force=AUTOMATIC)
     servers.deploy("abc", "new")
     assert servers.prices() == [OLD, NEW]
-    servers.arguments = {"build": False}
-    servers.deploy("abc", "new")
-    servers.arguments = {"build": None}
     servers.on(previous).deploy("abc", "new")
     servers.until_all(source=previous["PYTHONPATH"])
     assert servers.prices() == [OLD, NEW]

@@ -100,15 +100,6 @@ class Cluster:
             await self.start(name, release)
             await self.check()
 
-    async def give_builds_up(self):
-        """Deploy `build=False`. Meanwhile, some members stand by, and compute no checksums."""
-        for name in MEMBERS:
-            await self.stop(name)
-            await self.start(name, {"NO_BUILD": "1"})
-            await self.ask(name)  # It answers once it has started.
-            await self.advance(CLIENTS, members=())
-        await self.check()
-
     async def levels(self, names=MEMBERS):
         return {(await self.status(name))["machine"].get("level") for name in names}
 

@@ -96,8 +96,6 @@ def count_comparisons() -> None:
 def library_member(name: str, directory: str, peers: str, url: str, monitor: str) -> None:
     count_comparisons()
     options = {"initial_cluster": peers, "serve": url, "monitor": int(monitor), "auto_upgrade": False}
-    if "NO_BUILD" in os.environ:
-        options["build"] = False
     with sync.Replica(Depot(), name=name, data_dir=directory, **options):
         answer()
 

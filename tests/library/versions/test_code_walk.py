@@ -23,7 +23,7 @@ from oarlock.library.versions.code_walk import (
     walk,
 )
 from tests.library.versions.test_code_identity import code_of
-from tests.older_release import RELEASE_0_10, environment_of
+from tests.older_release import RELEASE_0_11, environment_of
 from tests.polling import PATIENCE
 
 ROOTS = 70
@@ -177,4 +177,4 @@ def test_the_checksums_are_those_of_the_previous_release_also_with_a_library_in_
     today = checksums({})
     assert "'sell'" in today[0]
     assert "'price'" in today[-2]
-    assert today == checksums(environment_of(RELEASE_0_10, tmp_path_factory))
+    assert today == checksums(environment_of(RELEASE_0_11, tmp_path_factory))

@@ -37,7 +37,7 @@ from oarlock.machine.values.results import Results
 from tests.machine.snapshots.test_slices import NEVER, filled, member, restored, snapshot, sums
 from tests.machine.values import orders
 from tests.machine.values.random_values import MOMENTS, Color, Draw
-from tests.older_release import RELEASE_0_10, environment_of
+from tests.older_release import RELEASE_0_11, environment_of
 from tests.settings import scaled, seed_or
 
 pytestmark = pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
@@ -180,7 +180,7 @@ def test_the_random_values_reveal_a_pass_that(bug, monkeypatch):
 def test_the_previous_release_agrees_on_checksums_log_and_snapshot_of_many_orders(
     tmp_path_factory,
 ):
-    older = environment_of(RELEASE_0_10, tmp_path_factory)
+    older = environment_of(RELEASE_0_11, tmp_path_factory)
     source, theirs = json.loads(
         subprocess.check_output([sys.executable, orders.__file__], env=os.environ | older)
     )

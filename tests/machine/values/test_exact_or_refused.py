@@ -26,7 +26,7 @@ from oarlock.library.results import SLICE, TooLarge, draft_of
 from oarlock.machine import Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import decode_call, encode_call, encode_query, run_query, spec_of
-from tests.older_release import RELEASE_0_10, environment_of
+from tests.older_release import RELEASE_0_11, environment_of
 
 AT_TWO = datetime(2030, 1, 1, tzinfo=timezone(timedelta(hours=2)))
 NOON = time(12, tzinfo=ZoneInfo("Europe/Oslo"))
@@ -316,14 +316,14 @@ Path(sys.argv[1]).write_text(repr((own_call, answers, repr([*map(decode, answers
 
 
 @pytest.mark.peers
-def test_release_0_10_understands_such_calls_and_results(tmp_path, tmp_path_factory):
+def test_the_previous_release_understands_such_calls_and_results(tmp_path, tmp_path_factory):
     box = machine_of()
     call, decode = encode_call(type(box).take, (), {}), spec_of(type(box).take).results.decode
     results = [apply(machine_of(value=each), call, decode_call(call)) for each in EXACT]
     (path := tmp_path / "exchanged").write_text(repr((call, results)))
     done = subprocess.run(
         [sys.executable, "-c", IN_PREVIOUS_RELEASE, path],
-        env=os.environ | environment_of(RELEASE_0_10, tmp_path_factory),
+        env=os.environ | environment_of(RELEASE_0_11, tmp_path_factory),
         cwd=Path(__file__).parents[3],
         capture_output=True,
         text=True,

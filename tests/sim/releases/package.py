@@ -49,5 +49,4 @@ def _copy(path: Path, target: Path) -> None:
     """Copy a module, and let it import `NAME` where it imports `oarlock`."""
     target.parent.mkdir(parents=True, exist_ok=True)
     text = re.sub(r"^(\s*(?:from|import) )oarlock\b", rf"\g<1>{NAME}", path.read_text(), flags=re.MULTILINE)
-    # compat-peer: 0.10 imports a former name of `OutOfSpace` from the errors, which are shared.
-    target.write_text(re.sub(r"\bNoRoom\b", "OutOfSpace", text))
+    target.write_text(text)
