@@ -1,4 +1,4 @@
-"""A new release of Oarlock is no edit of the program, although `Code.sources` covers files of both."""
+"""A new release of Oarlock is no edit of the program, even if a constant has another value."""
 
 import os
 import subprocess

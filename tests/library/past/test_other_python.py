@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.server.processes import HOST, PortReservation
-from tests.older_release import PEER_RELEASES, environment_of
+from tests.older_release import RELEASE_0_10, RELEASE_0_11, environment_of
 from tests.polling import PATIENCE
 
 SHOP = """
@@ -54,7 +54,7 @@ except oarlock.IncompatibleCode as error:
 
 
 @pytest.mark.peers
-@pytest.mark.parametrize("release", PEER_RELEASES)
+@pytest.mark.parametrize("release", [RELEASE_0_10, RELEASE_0_11], ids=["0.10", "0.11"])
 def test_only_an_unedited_class_gives_the_past_from_before_the_upgrade(
     release: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

@@ -158,7 +158,7 @@ class Past:
         try:
             rerun.run(index)
             rerun.confirm()
-            if rerun.other_python:
+            if rerun.ran_on:
                 self._reach_next_checksum(adapter, rerun)
                 adapter.reset()
                 (rerun := self.rerun(adapter, index, index)).run(index)
@@ -167,7 +167,7 @@ class Past:
         return rerun
 
     def _reach_next_checksum(self, adapter: MachineAdapter, rerun: Rerun) -> None:
-        """Go on to the next checksum of the state. The same source can behave otherwise on this Python."""
+        """Go on to the next checksum of the state. The same source can behave otherwise here."""
         index = rerun.position.index
         if later := min((each for each in self.recorded.states if each > index), default=0):
             checked = CheckedMachine(adapter, None)
@@ -175,8 +175,8 @@ class Past:
             if checked.replay.equal_at == later:
                 return
         raise IncompatibleCode(
-            f"the entries up to index {index} ran on {rerun.other_python}, and no checksum shows that they "
-            "have the same effect on this Python"
+            f"the entries up to index {index} ran on {rerun.ran_on}, and no checksum shows that they "
+            "have the same effect on this one"
         )
 
     def rerun(self, adapter: MachineAdapter, start: int, until: int) -> Rerun:
@@ -206,7 +206,8 @@ class Rerun:
         snapshots: Captures that state.
         commands: How many commands were applied.
         compared: How many of them had a recorded result.
-        other_python: The Python that has run the entries that `confirm` could not verify, if it is another.
+        ran_on: The Python or the Oarlock that has run the entries that `confirm` could not verify, if it is
+            another than this one; otherwise "".
         repeat: Gets each command that only the leader has run, just before its statements are applied.
             It returns whether it has compared the result.
     """
@@ -225,7 +226,7 @@ class Rerun:
         self._ranges = recorded.ranges()
         self.position = base
         self.commands = self.compared = 0
-        self.other_python = ""
+        self.ran_on = ""
         self.repeat: Callable[[Command], bool] | None = None
         checked.expect(ReplayCheck(checked.adapter, recorded, code))
 
@@ -343,7 +344,9 @@ class Rerun:
             raise IncompatibleCode(f"the member has no record of what {entries} did{self._instead()}")
         unproven = f"no checksum shows that {entries} still have the same effect{self._instead()}"
         for earlier in filter(None, codes):
-            if changed := _changes(self._checked, earlier, names, from_start=first == 1):
+            if other := self._other_release(earlier):
+                self.ran_on = other
+            elif changed := _changes(self._checked.code, earlier, names, from_start=first == 1):
                 verdict = "has changed"
                 if earlier.python != (python := self._checked.code.python):
                     verdict = f"may have changed (it ran on {earlier.python}, and now runs on {python})"
@@ -352,8 +355,6 @@ class Rerun:
                 )
             if self._has_other_settings(earlier):
                 raise IncompatibleCode(f"the member ran with other settings, and {unproven}")
-            if earlier.python != self._checked.code.python:
-                self.other_python = earlier.python
         with suppress(Exception):  # Looking at a program can run any of its code, and this is only advice.
             for each in randomness_warnings(self._checked.adapter):
                 _log.warning(
@@ -367,28 +368,37 @@ class Rerun:
         others = [each for code in codes if (each := engine_in(code.python)) not in ("", own)]
         if others and check.needs_no_code:
             return f"a Python with {others[0]}, which the member ran then. This one has {own}"
-        if any(code.python != self._checked.code.python for code in codes):
+        if any(code.python != self._checked.code.python or self._other_release(code) for code in codes):
             return "the code that the member ran then, with the Python and the Oarlock of that time"
         return "the code that the member ran then"
+
+    def _other_release(self, earlier: Code) -> str:
+        """Name the Python or the Oarlock that has given the present source files other checksums, if any."""
+        code = self._checked.code
+        has_same_files = code.whole == earlier.whole or code.sources == earlier.sources
+        if has_same_files and code.is_comparable(earlier):
+            return ""
+        if not (has_same_files or had_same_files(earlier, self._checked.adapter)):
+            return ""
+        return "another release of Oarlock" if earlier.python == code.python else earlier.python
 
     def _has_other_settings(self, earlier: Code) -> bool:
         code = self._checked.code
         if code.whole == earlier.whole:
             return False
         is_same_program = (code.sources, code.commands) == (earlier.sources, earlier.commands)
-        return is_same_program or bool(self._checked.adapter.backend.changed_settings)
+        if is_same_program and code.is_comparable(earlier):
+            return True
+        return bool(self._checked.adapter.backend.changed_settings)
 
     def _instead(self) -> str:
         equal_at = self._checked.replay.equal_at
         return f" (the state at index {equal_at} is certain)" if equal_at else ""
 
 
-def _changes(checked: CheckedMachine, earlier: Code, names: list[str], *, from_start: bool) -> list[str]:
+def _changes(code: Code, earlier: Code, names: list[str], *, from_start: bool) -> list[str]:
     """Return what may behave differently, of the commands that have run, the constructor and the upgrades."""
-    code = checked.code
     is_edited = code.whole != earlier.whole and code.sources != earlier.sources
-    if code.python != earlier.python and (not is_edited or had_same_files(earlier, checked.adapter)):
-        return []  # Another Python has other bytecode for the same source.
     # The commands of a low-level `Machine` all run its method `apply`.
     changed = [each for each in (*names, "apply") if code.commands.get(each) != earlier.commands.get(each)]
     return changed or (["the class"] if is_edited and (from_start or SWITCH in names) else [])

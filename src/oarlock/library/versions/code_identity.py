@@ -1,4 +1,10 @@
-"""`Code`: identifies the code of a state machine, so that a replay knows which commands have changed."""
+"""`Code`: identifies the code of a state machine, so that a replay knows which commands have changed.
+
+Members store and exchange these checksums, and take any difference for an edit of the program. So only the
+program's own files count, and an upgrade of Oarlock or of Python's patch version has to leave all checksums
+as they are. Two things give unedited code other ones: another minor version of Python, and another *revision*
+of this analysis. `Code` records both, so that such a difference is not mistaken for an edit.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +22,7 @@ from zlib import crc32
 
 import msgspec
 
-from oarlock.library.source_code import code_of, source_files
+from oarlock.library.source_code import code_of, is_program, source_modules
 from oarlock.library.versions.code_walk import (
     Definition,
     Finding,
@@ -29,13 +35,13 @@ from oarlock.library.versions.code_walk import (
     set_of,
     walk,
 )
+from oarlock.library.versions.exception_table import exception_table
 from oarlock.library.versions.validation import validation_in
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import describe, file_of, is_known_library, package_of
 from oarlock.machine.analysis.lazy_imports import run_lazy_imports
 from oarlock.machine.analysis.reach import default_factories
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import transparent_wrappers
 from oarlock.machine.encoding.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
 from oarlock.machine.encoding.records import Record, Style, style_of
@@ -49,8 +55,34 @@ _LOCALS, _VARIABLES = {*dis.haslocal}, {*dis.haslocal, *dis.hasfree}
 _DEFINITIONS = (FunctionType, type, ModuleType)
 _NO_DEFAULTS = (None, None)
 """Most functions have these, and one object is described only once."""
-_EARLIER_BASES = (0x7D206D62, 0x980BDB93)
-"""The CRC-32 of the file that defines `StateMachine`: in Oarlock 0.6 and 0.7, and in 0.8 to 0.10."""
+_REVISION = 1
+"""Raise this with each change that gives some unedited program another `Code`."""
+_BASES = {  # compat-data: 0.11
+    "StateMachine": 0xB7FAA613,
+    "SqliteMachine": 0xFF1AB8F2,
+    "FlaskMachine": 0xB803353C,
+    "Machine": 0x8B205EFC,
+    "GenericMachine": 0x91DC1E09,
+    "Transactional": 0x0383E5E7,
+    "CopyOnWriteMachine": 0xAA55E89E,
+    "Battery": 0x9B39ADF3,
+    "Counter": 0x18E10D32,
+    "Dict": 0x6FD1D84E,
+    "List": 0xCDD0F558,
+    "Locks": 0xB8E2EFC5,
+    "Parts": 0x5826B372,
+    "PriorityQueue": 0x027FB10F,
+    "Queue": 0x07C4698E,
+    "Set": 0xAF7C61BD,
+    "ABC": 0x29F5E96E,
+    "Generic": 0xD2FAEF3F,
+}
+"""The numbers that stand in for the files of the base classes that Oarlock and Python define.
+
+They are the CRC-32 that those files had in 0.11, which read them. So a program keeps the `Code` that it had.
+"""
+_EARLIER_BASES = (0x7D206D62, 0x980BDB93)  # compat-data: 0.10
+"""The same for `StateMachine` in Oarlock 0.6 and 0.7, and in 0.8 to 0.10."""
 
 
 class Code(msgspec.Struct, frozen=True):
@@ -60,7 +92,7 @@ class Code(msgspec.Struct, frozen=True):
     whole: int
     """Changes with any source file that the state machine uses, with `commands`, and with a setting."""
     sources: int
-    """Changes only with the source files, unlike a constant that holds a setting or the process ID."""
+    """Changes only with the program's files, unlike a constant that holds a setting or the process ID."""
     version: int
     commands: dict[str, int]
     """For each command, a checksum of its bytecode and of the functions and constants that it names."""
@@ -69,11 +101,20 @@ class Code(msgspec.Struct, frozen=True):
     """False for Oarlock 0.3, in which a cache lost its reference to the state when a snapshot was loaded."""
     logic: dict[str, int] = {}
     """Like `commands`, but independent of how records are declared. Empty before Oarlock 0.7."""
+    revision: int = 0
+    """The revision of the analysis that has computed the checksums. It is 0 up to Oarlock 0.11."""
+
+    def is_comparable(self, other: Code) -> bool:
+        """Whether a checksum that differs between two codes shows a change of the program or its settings."""
+        if self.python != other.python:
+            return False
+        # A revision leaves most checksums as they are, so with edited files, the edit is the cause.
+        return self.revision == other.revision or self.whole == other.whole or self.sources != other.sources
 
     def changed(self, earlier: Code, names: Iterable[str]) -> list[str]:
         """Return those commands that are known to have changed without a declared version."""
-        if (self.python, self.version) != (earlier.python, earlier.version):
-            return []  # another Python has other bytecode
+        if self.version != earlier.version or not self.is_comparable(earlier):
+            return []
         return [name for name in names if self.commands.get(name) != earlier.commands.get(name)]
 
     def edited(self, other: Code) -> list[str]:
@@ -179,7 +220,7 @@ def _code(
         python += f" with {engine}"
         commands = {name: crc32(engine.encode(), each) for name, each in commands.items()}
     whole = (
-        sources := code_of(source_files(adapter)),
+        sources := _checksum_of_files(adapter, _BASES),
         commands,
         others,
         adapter.schema_checksum,
@@ -191,8 +232,24 @@ def _code(
     has_file = hasattr(sys.modules.get(type(served).__module__), "__file__")
     identity = _with_class(sources, adapter) if has_file else total
     return Code(
-        python, total, identity, adapter.code_version, commands, parameters, keeps_anchors=True, logic=logic
+        python,
+        total,
+        identity,
+        adapter.code_version,
+        commands,
+        parameters,
+        keeps_anchors=True,
+        logic=logic,
+        revision=_REVISION,
     )
+
+
+def _checksum_of_files(adapter: MachineAdapter, bases: Mapping[str, int]) -> int:
+    """Return a checksum of the program's files, with a fixed number for each base class from elsewhere."""
+    files = [Path(file_of(each)) for each in source_modules(adapter) if is_program(each)]
+    classes = [cls for each in (adapter.backend.machine, *adapter.parts) for cls in type(each).__mro__]
+    names = {cls.__name__ for cls in classes if not is_program(cls.__module__)}
+    return code_of(files, [bases[name] for name in names if name in bases])
 
 
 def _with_class(sources: int, adapter: MachineAdapter) -> int:
@@ -201,14 +258,12 @@ def _with_class(sources: int, adapter: MachineAdapter) -> int:
 
 
 def had_same_files(earlier: Code, adapter: MachineAdapter) -> bool:  # compat-data: 0.10
-    """Whether an earlier release is known to have run a state machine with the program's present files.
+    """Whether a release before 0.11 is known to have run a state machine with the program's present files.
 
-    `Code.sources` covers the files of all base classes, so it also changes with Oarlock's own. Those of a
-    battery include files of Python itself, whose earlier contents are unknown, so the answer is then False.
+    Only the earlier files of `StateMachine` are known, so the answer is False for a class with a battery.
     """
-    base = Path(file_of(StateMachine.__module__))
-    files = [each for each in source_files(adapter) if each != base]
-    return any(_with_class(code_of(files, [each]), adapter) == earlier.sources for each in _EARLIER_BASES)
+    sums = (_checksum_of_files(adapter, _BASES | {"StateMachine": each}) for each in _EARLIER_BASES)
+    return any(_with_class(each, adapter) == earlier.sources for each in sums)
 
 
 def settings_of(adapter: MachineAdapter) -> list[tuple[str, int]]:
@@ -282,7 +337,8 @@ def _checksums(
 class _Reach:
     """Follows the names in some functions to everything of the program's own that they may refer to.
 
-    Members store and exchange the checksums, so what this class finds must not change. `Reach` finds more.
+    Members store and exchange the checksums, so any change of what this class finds needs a new `_REVISION`.
+    `Reach` finds more.
     """
 
     def __init__(self, adapter: MachineAdapter) -> None:
@@ -429,7 +485,7 @@ def _read(code: CodeType) -> _Bytecode:
     body_steps: list[tuple[str, Any]] = []
     names, functions, shared = {*code.co_names}, {code.co_name}, (*code.co_cellvars, *code.co_freevars)
     parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
-    details: list[object] = [code.co_qualname, parameters, code.co_exceptiontable]
+    details: list[object] = [code.co_qualname, parameters, exception_table(code)]
     for each in dis.get_instructions(code):
         argument = in_body = each.arg if each.opcode in _LOCALS else each.argval
         if isinstance(argument, CodeType):
