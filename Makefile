@@ -1,6 +1,7 @@
 # Every target sets up what it needs in .venv and is quick when that is already there.
 PYTHON ?= python3
 PYTHON_VERSION := $(shell cat .python-version)
+PYTHON_MINIMUM := $(shell sed -n 's/^requires-python = ">=\(.*\)"/\1/p' pyproject.toml)
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
@@ -29,8 +30,8 @@ help: ## Show the targets.
 setup: $(READY) ## Create .venv with the pinned development environment.
 
 # `$(call require_python,INTERPRETER,ADVICE)` fails on an older Python, where pip would only blame some pinned package.
-require_python = $(1) -c 'import sys; sys.version_info >= tuple(map(int, "$(PYTHON_VERSION)".split("."))) or \
-  sys.exit("Oarlock needs Python $(PYTHON_VERSION) or later, but $(1) is Python " + sys.version.split()[0] + ". $(2)")'
+require_python = $(1) -c 'import sys; sys.version_info >= tuple(map(int, "$(PYTHON_MINIMUM)".split("."))) or \
+  sys.exit("Oarlock needs Python $(PYTHON_MINIMUM) or later, but $(1) is Python " + sys.version.split()[0] + ". $(2)")'
 
 # An existing environment keeps its interpreter: creating it again with another one would mix the two.
 $(BIN)/pip:

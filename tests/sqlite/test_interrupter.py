@@ -30,6 +30,8 @@ from oarlock.sqlite.writer import Writer
 from tests.polling import PATIENCE
 from tests.sqlite.members import Leader
 
+needs_gil = pytest.mark.skipif(not sys._is_gil_enabled(), reason="without the GIL, no exception is raised")
+
 SLOW_SEARCH = """
     with recursive numbers (n) as (select 1 union all select n + 1 from numbers)
     select count(*) from numbers where hex(zeroblob(100000)) like '%0000000000000000' || n || 'x'"""
@@ -211,6 +213,7 @@ def test_interruptions_that_race_the_end_of_a_command_harm_nothing(
 
 
 @pytest.mark.slow
+@needs_gil
 def test_no_exception_arrives_after_the_function() -> None:
     interrupter, is_over = Interrupter(), threading.Event()
 
@@ -258,6 +261,7 @@ class Part:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["logger", "file", "queue", "waiting", "finalizer"])
+@needs_gil
 def test_the_exception_ends_a_loop_and_leaves_no_lock_held(
     how: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -287,6 +291,7 @@ def test_the_exception_ends_a_loop_and_leaves_no_lock_held(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("watch", [weakref.finalize, weakref.ref])
+@needs_gil
 def test_a_loop_ends_although_it_is_only_ever_seen_in_finalizers(
     watch: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -305,6 +310,7 @@ def test_a_loop_ends_although_it_is_only_ever_seen_in_finalizers(
 
 
 @pytest.mark.slow
+@needs_gil
 def test_a_function_gets_time_to_clean_up_and_another_exception_if_it_drops_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

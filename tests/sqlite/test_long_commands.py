@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 import threading
 import time
 from collections.abc import AsyncIterator
@@ -27,13 +28,14 @@ from oarlock.runtime import command_watch, sequencer
 from oarlock.sqlite.drafts import Draft
 from tests.polling import PATIENCE, until
 from tests.sqlite.cluster import Cluster, close_without_snapshot
-from tests.sqlite.test_interrupter import SLOW_SEARCH
+from tests.sqlite.test_interrupter import SLOW_SEARCH, needs_gil
 from tests.sqlite.test_leaders import by_role, runtime_of
 
 pytestmark = pytest.mark.slow
 
 LIMITS = oarlock.RuntimeLimits(command_timeout=0.2)
 CYCLE = "with recursive up (id) as (select 1 union all select id from up) select count(*) from up"
+PYTHON, FINALIZER = (pytest.param(each, marks=needs_gil) for each in ("python", "finalizer"))
 runs: list[str] = []
 may_end = threading.Event()
 
@@ -117,7 +119,7 @@ async def until_it_has_run_for(replica: Any, seconds: float) -> None:
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-@pytest.mark.parametrize("how", ["sql", "search", "python", "finalizer"])
+@pytest.mark.parametrize("how", ["sql", "search", PYTHON, FINALIZER])
 async def test_a_command_that_keeps_others_waiting_is_undone_and_its_batch_goes_on(
     cluster: Cluster, how: str
 ) -> None:
@@ -133,6 +135,7 @@ async def test_a_command_that_keeps_others_waiting_is_undone_and_its_batch_goes_
     assert replica.health()
 
 
+@needs_gil
 async def test_a_replay_does_not_run_a_command_again_that_the_limit_has_ended(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -146,6 +149,7 @@ async def test_a_replay_does_not_run_a_command_again_that_the_limit_has_ended(
     assert (shop.notes(), runs) == (["after"], ["python"])
 
 
+@needs_gil
 async def test_the_limit_ends_the_validation_of_an_argument(cluster: Cluster) -> None:
     replica = await cluster.start(Shop, limits=LIMITS)
     await replica.wait_for_leader()
@@ -186,6 +190,7 @@ async def test_a_command_for_which_only_its_own_caller_waits_has_no_limit(cluste
 
 
 @pytest.mark.parametrize("waiter", ["query", "renewal", "command"])
+@needs_gil
 async def test_the_limit_counts_for_whoever_waits_behind_renewals_that_the_leader_cannot_apply(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, waiter: str
 ) -> None:
@@ -214,6 +219,7 @@ async def test_the_limit_counts_for_whoever_waits_behind_renewals_that_the_leade
 
 
 @pytest.mark.usefixtures("gives_up_soon")
+@needs_gil
 async def test_a_pause_of_the_process_does_not_use_up_the_time_in_which_a_command_has_to_end(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -275,7 +281,25 @@ async def test_a_command_that_cannot_be_interrupted_stops_only_one_member(cluste
 
 
 @pytest.mark.usefixtures("gives_up_soon")
+async def test_without_the_gil_a_statement_is_interrupted_but_a_loop_stops_the_member(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "_is_gil_enabled", lambda: False)
+    replica = await cluster.start(Shop, limits=LIMITS)
+    await replica.wait_for_leader()
+    for how in ("sql", "python"):
+        calls = (Shop.hang, how), (Shop.order, f"after {how}")
+        await asyncio.gather(*(replica.submit(*each) for each in calls), return_exceptions=True)
+    await until(replica.failed.done)
+    assert "hang cannot be interrupted without the GIL" in str(await replica.failed)
+    await replica.close()
+    again = await cluster.start(Shop)
+    assert (await again.query(Shop.notes), runs) == (["after sql"], ["sql", "python"])
+
+
+@pytest.mark.usefixtures("gives_up_soon")
 @pytest.mark.parametrize("limits", [LIMITS, oarlock.RuntimeLimits()])
+@needs_gil
 async def test_a_deposed_leader_interrupts_its_command_whatever_the_limit(
     cluster: Cluster, limits: Any
 ) -> None:
@@ -332,7 +356,7 @@ async def test_an_upgrade_has_no_limit_and_waiting_callers_hear_of_it(cluster: C
     assert runs == ["upgrade"]
 
 
-@pytest.mark.parametrize("how", ["sql", "search", "python"])
+@pytest.mark.parametrize("how", ["sql", "search", PYTHON])
 async def test_a_stop_ends_the_rehearsal_of_an_upgrade_which_has_not_failed(
     cluster: Cluster, how: str, caplog: pytest.LogCaptureFixture
 ) -> None:

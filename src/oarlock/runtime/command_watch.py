@@ -1,8 +1,8 @@
 """`CommandWatch`: reports a slow command on the leader, and ends one that keeps others waiting for too long.
 
 The statements of a command that is no longer wanted fail, including the one that is running. If the command
-goes on, it gets an exception in its thread. That cannot reach a command that waits in a system call, so its
-member has to stop.
+goes on, it gets an exception in its thread. That cannot reach a command that waits in a system call, and is
+not safe without the GIL. The member then has to stop.
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -313,9 +314,10 @@ class Sequencer:
 
     def _leave_batch_behind(self) -> None:
         """Stop the member. Its applier stays paused, because the thread still has the database."""
+        reason, loops = ("", "") if sys._is_gil_enabled() else (" without the GIL", "limit its loops, ")
         why = (
-            f"{self.executor.running} cannot be interrupted, and has changed nothing: give a timeout to "
-            "whatever it waits for, and restart this member"
+            f"{self.executor.running} cannot be interrupted{reason}, and has changed nothing: {loops}give a "
+            "timeout to whatever it waits for, and restart this member"
         )
         _log.error("%s\n%s", why, self._thread.stack())
         self.executor.abandon(why)

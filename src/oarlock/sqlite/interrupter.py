@@ -7,6 +7,9 @@ application's code runs, and the exception waits for a place at which it does no
 CPython discards an exception in a finalizer. If that finalizer waits or writes, it may be the only place at
 which the thread ever gives up the GIL, so that no later exception would fare better. Each exception therefore
 has its own thread raise another one, should a loop around it go on.
+
+Without the GIL, the thread runs on while its place is examined, and the exception could leave any lock held.
+So none is raised, and a function that goes on without statements stops its member.
 """
 
 from __future__ import annotations
@@ -95,7 +98,7 @@ class Interrupter:
         """Fail the statements of the running function, if that should stop. Repeat this until it has ended.
 
         Args:
-            raises: Whether to try to raise `Interrupted` in it, too.
+            raises: Whether to try to raise `Interrupted` in it, too, which needs the GIL.
         """
         if not self._permit.acquire(blocking=False):
             return
@@ -103,7 +106,8 @@ class Interrupter:
             if self._should_stop():
                 if self._connection is not None:
                     self._connection.interrupt()
-                if raises and self._thread != self._get_ident():  # Greenlets share a thread.
+                is_other_thread = self._thread != self._get_ident()  # Greenlets share a thread.
+                if raises and is_other_thread and sys._is_gil_enabled():
                     self._raise()
         finally:
             self._permit.release()
