@@ -15,6 +15,7 @@ from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from random import choice
 from types import ModuleType
+from typing import NewType
 from uuid import UUID, uuid4, uuid8
 
 import pydantic
@@ -288,6 +289,41 @@ def test_each_certain_way_to_a_source_is_refused() -> None:
         "by_pop": "the order of the set spare",
         "by_first": "the order of the set free",
     }
+
+
+type Seat = str
+type Pool[T = str] = set[T]
+Code = NewType("Code", str)
+
+
+class WithAliases(oarlock.StateMachine):
+    seats: set[Seat]
+    names: Pool
+    codes: Pool[Code]
+    numbers: Pool[int]
+
+    def __init__(self) -> None:
+        self.seats, self.names, self.codes, self.numbers = set(), set(), set(), set()
+
+    @oarlock.command
+    def seat(self) -> str:
+        return self.seats.pop()
+
+    @oarlock.command
+    def name(self) -> str:
+        return self.names.pop()
+
+    @oarlock.command
+    def code(self) -> str:
+        return next(iter(self.codes))
+
+    @oarlock.command
+    def number(self) -> int:
+        return self.numbers.pop()
+
+
+def test_an_alias_hides_no_set_of_strings() -> None:
+    assert sorted(refused_commands(WithAliases())) == ["code", "name", "seat"]
 
 
 LAZY = """
