@@ -914,6 +914,10 @@ class Runtime(metaclass=Slotted):
         status = self._transport.peer_status().get(member)
         return status is not None and status.connected
 
+    def observe_connections(self, observer: Callable[[NodeId, bool], None]) -> None:
+        """Have a function called with a peer, and whether its connection was established or lost."""
+        self._transport.connection_observers.append(lambda peer, connected, why: observer(peer, connected))
+
     def may_be_running(self, member: NodeId) -> bool:
         """Return whether another member has an address, and its process is not known to have exited."""
         status = self._transport.peer_status().get(member)

@@ -51,9 +51,13 @@ class Tickets(oarlock.StateMachine, caches=["host"]):
         return len(self.codes)
 
 
-def refused_after(history: str) -> list[str]:
-    """Run commands on two members. "=" and "!" are comparisons that find equal and different states."""
-    own, other = MachineAdapter(Tickets("a")), MachineAdapter(Tickets("b"))
+def refused_after(history: str, hosts: str = "ab") -> list[str]:
+    """Run commands on some members, and return which ones the first refuses.
+
+    "=" and "!" are comparisons that find equal and different states, and "?" is a verdict. A peer stops at
+    "-", and connects at "+". The peers' results of a command in parentheses never arrive.
+    """
+    own, *others = (MachineAdapter(Tickets(each)) for each in hosts)
     blame = Blame(own)
     for step in history.split():
         index = own.applied_index
@@ -61,12 +65,18 @@ def refused_after(history: str) -> list[str]:
             blame.note_equal_states(index)
         elif step == "!":
             blame.note_different_states(index)
+        elif step == "?":
+            blame.refuse_cause([SumKey("", "codes")])
+        elif step in "+-":
+            blame.note_connection(NodeId(0), step == "+")
         else:
             index += 1
-            for each in (own, other):
-                each.apply([Command(index, 1, encode_call(getattr(Tickets, step), (), {}))], index)
-            sums = other.fingerprints.between(index, index) or b""
-            blame.note_results({NodeId(2): [ResultChecksums(index, sums)]})
+            call = encode_call(getattr(Tickets, step.strip("()")), (), {})
+            for each in (own, *others):
+                each.apply([Command(index, 1, call)], index)
+            sent = [ResultChecksums(index, each.fingerprints.between(index, index)) for each in others]
+            if step[0] != "(":
+                blame.note_results({NodeId(number): [each] for number, each in enumerate(sent)})
     blame.refuse_cause([SumKey("", "codes")])
     return list(own.commands.refused)
 
@@ -88,6 +98,25 @@ def refused_after(history: str) -> list[str]:
 )
 def test_only_a_command_whose_results_show_the_cause_is_blamed(history: str, refused: list[str]) -> None:
     assert refused_after(history) == refused
+
+
+@pytest.mark.parametrize(
+    ("history", "hosts", "refused"),
+    [
+        ("+ buy !", "ab", ["buy"]),
+        ("count = - + buy !", "abc", []),
+        ("count = - = + buy !", "abc", []),
+        ("count = - + = buy !", "ab", ["buy"]),
+        ("(give_away) buy !", "abc", []),
+        ("(count) count = buy !", "ab", ["buy"]),
+        ("buy ! ? -", "ab", ["buy"]),
+        ("buy ! ? - + buy !", "ab", []),
+        ("buy ! ? - + buy !", "abb", []),
+        ("buy ! ? - + buy !", "abc", ["buy"]),
+    ],
+)
+def test_no_command_is_blamed_for_what_a_restart_with_other_code_explains(history, hosts, refused) -> None:
+    assert refused_after(history, hosts) == refused
 
 
 @pytest.mark.slow

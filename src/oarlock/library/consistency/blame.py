@@ -7,6 +7,10 @@ All members can refuse a command at once, so in doubt, none is blamed. Results a
 that returns a set as a list has different results, and does no harm. Nor do states alone: a command may store
 that list, or how long it took. So a command is blamed if both differ, or if the field that differs has a
 random default, which only this command can have used.
+
+A deployment that no member notices, such as that of a library, looks the same. But it needs a restart. So the
+states must have been equal since the last one, and a refusal ends with the next one, unless two versions of
+the code cannot explain it.
 """
 
 from __future__ import annotations
@@ -26,6 +30,7 @@ from oarlock.machine.analysis.uses import CONSTRUCTORS, Uses
 from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.fingerprints import conflicts
 from oarlock.machine.snapshots.state_sums import SumKey
+from oarlock.machine.versions import BUILT_IN
 from oarlock.raft import NodeId
 
 _log = logging.getLogger("oarlock.library")
@@ -45,6 +50,20 @@ class _Code(NamedTuple):
     """See `random_defaults`."""
 
 
+class _Suspect(NamedTuple):
+    first: int
+    """Where the command's results have first differed since the states were equal."""
+    results: set[bytes]
+    """The checksums of those that differ from this member's."""
+
+
+class _Cause(NamedTuple):
+    command: str
+    evidence: str
+    is_lasting: bool
+    """False if a deployment that is under way would give the same evidence."""
+
+
 class Blame:
     """Blames the command whose results differed first, or else the one whose random default differs."""
 
@@ -52,14 +71,30 @@ class Blame:
         self._adapter = adapter
         self._scanned: dict[NodeId, int] = {}
         """Up to which index each member's results have been compared."""
-        self._suspects: dict[str, int] = {}
-        """The first index at which each command's results have differed since the states were equal."""
+        self._suspects: dict[str, _Suspect] = {}
         self._harmless: set[str] = set()
         """The commands whose results have differed while the states stayed equal."""
         self._equal_at = 0
         self._differing_at = 0
         """The first index after `_equal_at` at which the states differed, or 0."""
+        self._restarted_at: int | None = None
+        """The index at which a member may have restarted, unless the states have been equal since."""
+        self._lost: set[NodeId] = set()
+        """The peers to which this member has ever lost its connection."""
+        self._provisional: list[str] = []
+        """The refusals that the next restart ends."""
         self._codes: dict[str, _Code] = {}
+
+    def note_connection(self, peer: NodeId, is_connected: bool) -> None:
+        """Note that a connection was established or lost. A peer that returns may run other code."""
+        if not is_connected:
+            self._lost.add(peer)
+        if peer in self._lost:  # Its reports may arrive before this member has connected to it again.
+            self._restarted_at = self._adapter.applied_index
+        while is_connected and peer in self._lost and self._provisional:
+            name = self._provisional.pop()
+            del self._adapter.commands.refused[name]
+            _log.warning("the command %s is allowed again, because a member may have new code", name)
 
     def note_results(self, received: Mapping[NodeId, Collection[ResultChecksums]]) -> None:
         """Compare the results that have arrived, as far as this member has applied the log."""
@@ -67,24 +102,39 @@ class Blame:
         self._scanned = {member: self._scanned.get(member, 0) for member in received}
         for member, messages in received.items():
             for theirs in messages:
-                first = max(theirs.first, own.first, self._scanned[member] + 1, self._equal_at + 1)
+                start = max(self._scanned[member], self._equal_at) + 1
+                first = max(theirs.first, own.first, start)
                 last = min(theirs.last, own.last)
                 if (ours := own.between(first, last)) is None:
                     continue
                 self._scanned[member] = last
+                if not self._equal_at and self._may_have_commands(start, first - 1):
+                    self._restarted_at = first  # This member has only replayed what the peer ran earlier.
                 for place in conflicts(ours, theirs.between(first, last)):
-                    for name in own.names(index := first + place, index):
-                        self._suspects[name] = min(index, self._suspects.get(name, index))
+                    self._note_conflict(first + place, theirs.between(first + place, first + place))
+
+    def _may_have_commands(self, first: int, last: int) -> bool:
+        own = self._adapter.fingerprints
+        return first < own.first or any(not name.startswith(BUILT_IN) for name in own.names(first, last))
+
+    def _note_conflict(self, index: int, result: bytes) -> None:
+        for name in self._adapter.fingerprints.names(index, index):
+            if name not in self._suspects or index < self._suspects[name].first:
+                self._suspects[name] = _Suspect(index, set())
+            if index == self._suspects[name].first:
+                self._suspects[name].results.add(result)
 
     def note_equal_states(self, index: int) -> None:
         if index < max(self._equal_at, self._differing_at):
             return
-        cleared = [name for name, first in self._suspects.items() if first <= index]
+        cleared = [name for name, each in self._suspects.items() if each.first <= index]
         if not self._differing_at:  # Otherwise, a repair has made the states equal.
             self._harmless.update(cleared)
         for name in cleared:
             del self._suspects[name]
         self._equal_at, self._differing_at = index, 0
+        if self._restarted_at is not None and self._restarted_at <= index:
+            self._restarted_at = None
 
     def note_different_states(self, index: int) -> None:
         if index > self._equal_at:
@@ -93,24 +143,26 @@ class Blame:
     def refuse_cause(self, differing: Sequence[SumKey]) -> None:
         """Refuse new calls of the command that has left the states without a majority, if that is known."""
         commands = self._adapter.commands
-        if (cause := self._cause(differing)) is None or cause[0] in commands.refused:
+        if (cause := self._cause(differing)) is None or cause.command in commands.refused:
             return
-        name, evidence = cause
+        name, evidence, is_lasting = cause
         refusal = (
             f"the command {name} is refused, because {evidence}, and no majority of the members has the same "
             "state. This command is not deterministic, or reads what such a command has stored. Correct "
             f"that, and restart the members. To allow the command, declare it with {HOW_TO_EXEMPT}"
         )
         _log.error("%s", refusal)
-        commands.refused |= {
-            each: refusal for each, command in commands.by_name.items() if command.name == name
-        }
+        names = [each for each, command in commands.by_name.items() if command.name == name]
+        commands.refused |= dict.fromkeys(names, refusal)
+        if not is_lasting:
+            self._provisional += names
 
-    def _cause(self, differing: Sequence[SumKey]) -> tuple[str, str] | None:
-        """Return the command to blame, and the evidence."""
+    def _cause(self, differing: Sequence[SumKey]) -> _Cause | None:
         adapter, commands = self._adapter, self._adapter.commands.by_name
         if not adapter.execution.replay_runs_code or adapter.replaced_at > self._equal_at:
             return None  # The states may have differed in the snapshot that this member has loaded.
+        if self._restarted_at is not None:
+            return None
         ran = [
             name for name, index in adapter.last_run.items() if index > self._equal_at and name in commands
         ]
@@ -118,7 +170,7 @@ class Blame:
             return None  # An exempt command may have changed the state, without a sign in its result.
         suspects = [
             (first, name)
-            for name, first in self._suspects.items()
+            for name, (first, _) in self._suspects.items()
             if first <= self._differing_at and name not in self._harmless and self._touches(name, differing)
         ]
         if not suspects:
@@ -127,9 +179,10 @@ class Blame:
         # A battery's command only shows what another command has done.
         if is_known_library(commands[name].method.__module__):
             return None
-        return name, f"it had different results at index {first}"
+        has_three_results = len(self._suspects[name].results) > 1
+        return _Cause(name, f"it had different results at index {first}", is_lasting=has_three_results)
 
-    def _user_of_random_default(self, ran: list[str], differing: Sequence[SumKey]) -> tuple[str, str] | None:
+    def _user_of_random_default(self, ran: list[str], differing: Sequence[SumKey]) -> _Cause | None:
         """Return the command that alone can have filled a differing field, and with a random default."""
         in_time = self._adapter.fingerprints.names(self._equal_at + 1, self._differing_at)
         for name in (each for each in ran if each in in_time):
@@ -141,7 +194,8 @@ class Blame:
                 others = [self._code_of(each) for each in (*ran, _NO_COMMAND) if each != name]
                 is_assigned = any(field in each.uses.assigned for each in (code, *others))
                 if not is_assigned and not any(record in each.reached for each in others):
-                    return name, f"the default of {record.__name__}.{field} has another value on each member"
+                    evidence = f"the default of {record.__name__}.{field} has another value on each member"
+                    return _Cause(name, evidence, is_lasting=True)
         return None
 
     def _touches(self, name: str, differing: Sequence[SumKey]) -> bool:
