@@ -143,7 +143,10 @@ def _run_query(
     bytes_max: int | None,
     in_slices: bool = True,
 ) -> Draft:
-    result = method.function(method.machine, *arguments())
+    if method.spec.keywords:
+        result = method.spec.by_position(partial(method.function, method.machine))(*arguments())
+    else:
+        result = method.function(method.machine, *arguments())
     if is_small_atom(result):  # the most common case
         return method.spec.results.encode_for(call.shape, result)
     return draft_of(result, method.spec, call, bytes_max, in_slices)

@@ -152,7 +152,9 @@ async def test_commands_and_queries_get_their_keywords(members: Members, kind: A
     async with await replica.session() as session:
         for price, caller in enumerate((replica, session, client)):
             assert await caller.submit(kind.book, "a", price=price) == expected[price]
-    assert await replica.query(kind.between, high=1) == expected[:2]
+    for caller in (replica, client):
+        assert await caller.query(kind.between, high=1) == expected[:2]
+        assert await anext(aiter(caller.watch(kind.between, high=1))) == expected[:2]
     assert replica.peek(kind.between, low=1) == expected[1:]
     await close_without_snapshot(members.running.pop("a"))
     await asyncio.to_thread(oarlock.replay, replayed := kind(), tmp_path / "a")
