@@ -131,8 +131,8 @@ STORAGE = (
         "clean_end_claimed_at_the_start",
         "the store is kept after a power cut only if it had been closed cleanly",
         DataDir._prepare_for_use,
-        'self.write("LAST_USE", LastUse(self._boot_id, False))',
-        'self.write("LAST_USE", LastUse(self._boot_id, True))',
+        "self._record_use(closed=False)",
+        "self._record_use(closed=True)",
     ),
     Mutation(
         "snapshot_name_not_synced",

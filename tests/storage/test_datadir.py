@@ -238,6 +238,29 @@ def test_an_earlier_clean_shutdown_no_longer_counts_after_opening(tmp_path: Path
     assert open_dir(tmp_path, boot_id="boot-2").store_discarded
 
 
+@pytest.mark.parametrize(
+    ("boot", "clean", "is_lost"),
+    [("boot-1", False, False), ("boot-2", True, False), ("boot-2", False, True), ("", False, True)],
+)
+def test_writes_may_be_lost_after_a_power_failure_until_they_are_rewritten(
+    tmp_path: Path, boot: str, clean: bool, is_lost: bool
+) -> None:
+    directory = open_dir(tmp_path)
+    assert not directory.may_lack_writes
+    directory.close(clean=clean)
+    for stops_cleanly in (False, True):
+        directory = open_dir(tmp_path, boot_id=boot)
+        assert directory.may_lack_writes == is_lost
+        directory.close(clean=stops_cleanly)
+    directory = open_dir(tmp_path)
+    assert directory.may_lack_writes == is_lost
+    directory.note_rewritten()
+    directory.close(clean=False)
+    directory = open_dir(tmp_path)
+    assert not directory.may_lack_writes
+    directory.close(clean=False)
+
+
 def test_an_unknown_boot_is_never_the_same_boot(tmp_path: Path) -> None:
     open_dir(tmp_path, boot_id="").close(clean=False)
     directory = open_dir(tmp_path, boot_id="")

@@ -10,7 +10,8 @@ types are not compared, so adding a field to a result type does not count as div
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from zlib import crc32
 
 import msgspec
@@ -69,6 +70,23 @@ class Fingerprints:
         self._names[place] = name
         self.last = index
 
+    def observe(self, on_result: Callable[[int, object], None] | None) -> None:
+        """Pass each index and result to a function, once the checksum is recorded. None ends that.
+
+        This replaces `add`, so that a call costs nothing more while nobody observes.
+        """
+
+        if on_result is None:
+            with suppress(AttributeError):
+                del self.add
+            return
+
+        def add(index: int, name: str, result: object, shape: int = 0) -> None:
+            Fingerprints.add(self, index, name, result, shape)
+            on_result(index, result.result if type(result) is WithRenames else result)
+
+        self.add = add  # type: ignore[method-assign]
+
     def reach(self, index: int) -> None:
         """Advance to a log index, and record the checksum 0 (no command) for each new entry."""
         if index <= self.last:
@@ -101,15 +119,15 @@ class WithRenames:
     """A result whose type has renamed fields. Its checksum is that of the result with their former names."""
 
     def __init__(self, result: object, tree: Tree) -> None:
-        self._result, self._tree = result, tree
+        self.result, self._tree = result, tree
 
     def checksum(self) -> int:
         try:
-            encoded = _encode_sorted(self._result)
+            encoded = _encode_sorted(self.result)
         except MemoryError:
             raise
         except Exception:
-            return _unsortable(self._result, self._tree)
+            return _unsortable(self.result, self._tree)
         return crc32(in_sorted_encoding(self._tree, encoded))
 
 
@@ -136,6 +154,11 @@ def conflicts(ours: bytes, theirs: bytes) -> Iterator[int]:
 def first_conflict(ours: bytes, theirs: bytes) -> int | None:
     """Return the first of the `conflicts`, or None."""
     return next(conflicts(ours, theirs), None)
+
+
+def is_result(checksum: int) -> bool:
+    """Whether a checksum is that of a returned value, and not of a failure or of no command."""
+    return checksum > _VALUE
 
 
 def conflict(one: int, other: int) -> bool:

@@ -110,7 +110,7 @@ class Identity(msgspec.Struct, frozen=True):
         return int(self.cluster_id, 16), int(self.member_id, 16)
 
 
-class LastUse(msgspec.Struct, frozen=True):
+class LastUse(msgspec.Struct, frozen=True, omit_defaults=True):
     """The content of the file LAST_USE in a data directory: how the directory was last used.
 
     `boot_id` is the machine's boot ID when the directory was opened. The boot ID changes on every reboot.
@@ -119,6 +119,8 @@ class LastUse(msgspec.Struct, frozen=True):
     boot_id: str
     closed: bool
     """Whether the directory was closed cleanly."""
+    may_lack_writes: bool = False
+    """See `DataDir`."""
 
 
 class PeersFileContent(msgspec.Struct, frozen=True):
@@ -145,6 +147,8 @@ class DataDir:
         boot_id_matches: whether the machine has not rebooted since the directory was last used.
         clean_shutdown: whether the directory was closed cleanly after the last use.
         store_discarded: whether `open` deleted the store, because it might have been damaged.
+        may_lack_writes: whether writes that were not synced may be lost, because the machine has rebooted
+            after an unclean shutdown. It stays true across restarts, until `note_rewritten` is called.
     """
 
     def __init__(self, path: Path, files: Files, lock: Lock) -> None:
@@ -159,6 +163,7 @@ class DataDir:
         self.boot_id_matches = False
         self.clean_shutdown = False
         self.store_discarded = False
+        self.may_lack_writes = False
         self._files = files
         self._lock: Lock | None = lock
         self._boot_id = ""
@@ -319,6 +324,16 @@ class DataDir:
         elif self._uses_marker:
             remove_marker(self.kv_dir)
 
+    def note_rewritten(self) -> None:
+        """Record that whatever a power failure may have lost has been written again. Blocks."""
+        self.may_lack_writes = False
+        if self._lock is not None:
+            with suppress(OSError):  # The next start is then merely too cautious.
+                self._record_use(closed=False)
+
+    def _record_use(self, *, closed: bool) -> None:
+        self.write("LAST_USE", LastUse(self._boot_id, closed, self.may_lack_writes))
+
     def close(self, *, clean: bool) -> None:
         """Unlock the directory. Idempotent.
 
@@ -330,7 +345,7 @@ class DataDir:
             return
         try:
             if clean and not self._store_suspect:
-                self.write("LAST_USE", LastUse(self._boot_id, True))
+                self._record_use(closed=True)
                 if self._marker is not None:
                     self._marker.remove()
         except FileHeld:
@@ -381,6 +396,8 @@ class DataDir:
         if last is not None:
             self.boot_id_matches = bool(self._boot_id) and last.boot_id == self._boot_id
             self.clean_shutdown = last.closed
+            self.may_lack_writes = last.may_lack_writes
+        self.may_lack_writes |= not (self.created or self.clean_shutdown or self.boot_id_matches)
         if _store_files(self.kv_dir):
             reason = self._reason_to_rebuild()
             if reason:
@@ -394,7 +411,7 @@ class DataDir:
         self.kv_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._files.sync_dir(self.path)
         # Written last, so that a crash before the store is deleted cannot make a bad store look valid.
-        self.write("LAST_USE", LastUse(self._boot_id, False))
+        self._record_use(closed=False)
 
     def _last_use(self) -> LastUse | None:
         try:

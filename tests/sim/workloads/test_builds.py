@@ -18,6 +18,7 @@ from oarlock.sim.plan import LinkQuality, Parameters, Plan, draw
 from oarlock.sim.simulation import Report, Simulation
 from oarlock.sim.workloads.builds.edits import EditsWorkload
 from oarlock.sim.workloads.builds.workload import BuildsWorkload
+from oarlock.storage import DataDir
 from tests.raft.mutation import Mutation, broken
 from tests.revealing_seeds import FindSeed
 from tests.sim.planting import quiet
@@ -177,6 +178,18 @@ def test_a_bug_that_turns_the_automatic_build_off_is_caught(find_seed: FindSeed)
     mutation = Mutation("no_automatic_build", "", identity.default_build, "return ", 'return "" and ')
     with broken(mutation):
         find_seed(range(60), lambda seed: "two builds" in (edit(["first", "second"], seed).failure or ""))
+
+
+@pytest.mark.mutations
+def test_a_bug_that_trusts_the_records_after_a_power_failure_is_caught(find_seed: FindSeed) -> None:
+    mutation = Mutation("reboot_ignored", "", DataDir._prepare_for_use, "|= not (", "|= False and (")
+    with broken(mutation):
+        seed = find_seed(
+            range(60), lambda seed: "two effects" in (edit(["first", "second"], seed).failure or "")
+        )
+    report = edit(["first", "second"], seed)
+    assert report.failure is None
+    assert report.builds["starts with lost records"] >= 3
 
 
 @pytest.mark.slow

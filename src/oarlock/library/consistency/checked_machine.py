@@ -23,6 +23,7 @@ from oarlock.library.consistency.checksum_files import (
     RecordedChecksums,
     read_checksums,
     remove_checksums,
+    sync_checksums,
 )
 from oarlock.library.consistency.outside_state import OutsideState
 from oarlock.library.consistency.replay_check import NAMES_MAX, ReplayCheck
@@ -72,7 +73,10 @@ class CheckedMachine(metaclass=Slotted):
         files: The checksum files, which are opened when the first entry is applied.
         snapshots: Captures the state, unless commands depend on something that a snapshot would lack.
         senders: Checks the calls of members with other classes, while this one leads.
+        directory: The data directory, once it is open.
         archive: Takes the checksum files that a snapshot covers, once the data directory is open.
+        recorded_until: Returns the last index with a recorded result, or None if nothing is recorded. The
+            simulator, which has no checksum files, replaces it.
         age_of: Returns how many seconds ago a command was appended, or None if the member cannot tell.
         before_batch: Can delay or refuse a batch of a database, before any of its entries is applied.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
@@ -103,7 +107,10 @@ class CheckedMachine(metaclass=Slotted):
         self._dispatcher = Dispatcher(adapter, may_execute)
         self.senders = SenderChecks(adapter, self.code, survey.bodies)
         self.files: ChecksumFiles | None = None
+        self.directory: DataDir | None = None
         self.archive: Archive | None = None
+        self.recorded_until: Callable[[], int | None] = self._recorded_until
+        self._fatal_from = 0
         self.age_of: Callable[[Command], float | None] = lambda command: None
         self.halted = halted
         self._is_suspect = is_suspect
@@ -160,6 +167,7 @@ class CheckedMachine(metaclass=Slotted):
     def expect(self, replay: ReplayCheck) -> None:
         """Have the entries that are applied from now on verified."""
         self.replay = replay
+        replay.observe_results()
         for index in replay.stops:
             self._stops.setdefault(index, []).insert(0, replay.reached)
 
@@ -167,7 +175,7 @@ class CheckedMachine(metaclass=Slotted):
         """Accept whatever the replay yields, because an operator has said so."""
         self.open()
         self._stops.clear()
-        self.replay = ReplayCheck(self.adapter, RecordedChecksums())
+        self.expect(ReplayCheck(self.adapter, RecordedChecksums()))
 
     @property
     def is_verified(self) -> bool:
@@ -191,6 +199,34 @@ class CheckedMachine(metaclass=Slotted):
     def _last_recorded(self) -> int:
         self.open()
         return self.replay.last
+
+    def _recorded_until(self) -> int | None:
+        recorded = self._last_recorded()
+        return None if self.files is None else recorded
+
+    @property
+    def may_lack_records(self) -> bool:
+        """Whether a power failure may have lost records, which the replay has not written again yet."""
+        return self.directory is not None and self.directory.may_lack_writes
+
+    def note_caught_up(self) -> None:
+        """Trust the records again, because this run has applied all that an earlier one can have."""
+        if self.directory is not None:
+            self.directory.note_rewritten()
+
+    @property
+    def was_stopped_by_entry(self) -> bool:
+        """Whether an entry has stopped an earlier run of this member, and no run has got past it."""
+        self.open()
+        return self._fatal_from > max(self.replay.last, self.applied_index)
+
+    def sync_records(self) -> None:
+        """Make the records durable, before the data directory notes a clean stop."""
+        if self.directory is not None:
+            try:
+                sync_checksums(self.directory.path / DIRECTORY)
+            except OSError:
+                self.directory.may_lack_writes = True
 
     def record(self, index: int, sums: StateSums) -> None:
         """Store the checksums of a state, for the next replay."""
@@ -266,9 +302,14 @@ class CheckedMachine(metaclass=Slotted):
         self.replay.check_meaning(commands, inherited_at=tracker.inherited_at)
         self._note_date(commands)
         first = self.adapter.applied_index + 1
-        if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.may_take_long:
-            return run_steps(self._steps(commands, applied_index))
-        results = self._dispatcher.apply(commands, applied_index)
+        try:
+            if self._stops or applied_index - first >= REMEMBERED or self.adapter.backend.may_take_long:
+                return run_steps(self._steps(commands, applied_index))
+            results = self._dispatcher.apply(commands, applied_index)
+        except MemoryError, RecursionError, SystemExit:
+            if self.files is not None and self.applied_index >= self.replay.last:  # See `_note_date`.
+                self.files.note_fatal(self.applied_index + 1)
+            raise
         self._check(first, applied_index)
         return results
 
@@ -356,7 +397,7 @@ class CheckedMachine(metaclass=Slotted):
         if self.applied_index >= self.replay.last:
             return False
         # A leader may need to send an empty member a snapshot before it can commit the rest of its replay.
-        will_be_accepted = self.replay.is_unchanged and not self.adapter.has_skipped_validators
+        will_be_accepted = self.replay.is_acceptable and not self.adapter.has_skipped_validators
         return self.adapter.backend.is_derived or not will_be_accepted
 
     def _chunks(self, capture: Capture) -> Iterator[bytes]:
@@ -481,6 +522,7 @@ class CheckedMachine(metaclass=Slotted):
         except OSError as error:
             raise unusable(directory, error) from None
         self.files = ChecksumFiles(directory, owner, recorded.last, self.code, self.archive)
+        self._fatal_from = recorded.fatal_from
         if recorded.code is not None:
             is_same = recorded.code.sources == self.code.sources
             self._previous_sources = recorded.canary_of if is_same else recorded.code.sources

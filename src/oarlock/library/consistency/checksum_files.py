@@ -3,7 +3,7 @@
 The directory contains files of about a megabyte, each named after the first log index that the file may
 contain. A record is written before its commands are acknowledged, but fsync runs only in the background.
 Records therefore survive a process crash, but a power failure can lose the latest records. A command without
-a stored checksum is not verified on replay.
+a stored checksum is not verified on replay. A clean stop syncs all records.
 
 The files also say how the cluster clock relates to the wall clock, which tells when a command ran, and
 which epoch it ran in. Readers skip the kinds of records that they do not know.
@@ -50,7 +50,7 @@ _HEADER = struct.Struct("<BQI")
 """A record's header: kind, index and data size. The data follows, then a CRC-32 of header and data."""
 _CRC_BYTES = 4
 _decode_code = msgpack_decoder(Code).decode
-_OWNER, _RESULTS, _STATE, _CODE, _CANARY, _OFFSET, _TIMELY_OFFSET, _EPOCH = 1, 2, 3, 4, 5, 6, 7, 8
+_OWNER, _RESULTS, _STATE, _CODE, _CANARY, _OFFSET, _TIMELY_OFFSET, _EPOCH, _FATAL = range(1, 10)
 """Kinds of records. A file starts with an owner record, which has the member ID in the index field."""
 _SECONDS = struct.Struct("<d")
 DRIFT_SECONDS = 1.0
@@ -73,6 +73,7 @@ class RecordedChecksums:
             commands from an index on, in order.
         timely_offsets: The offsets that are known to include no delay of this member, by index.
         epochs: The first recorded index of each epoch after a restore or a forced recovery, by its number.
+        fatal_from: The first index of the latest batch in which an entry has stopped the member, or 0.
     """
 
     def __init__(self) -> None:
@@ -85,6 +86,7 @@ class RecordedChecksums:
         self.offsets: list[tuple[int, float]] = []
         self.timely_offsets: dict[int, float] = {}
         self.epochs: dict[int, int] = {}
+        self.fatal_from = 0
 
     def add_results(self, first: int, sums: bytes) -> None:
         if not self.codes or self.codes[-1][1] is not self.code:
@@ -164,6 +166,8 @@ def _parse(contents: Iterable[bytes], owner: int) -> RecordedChecksums:
                 found.timely_offsets[index] = _SECONDS.unpack(data)[0]
             elif kind == _EPOCH:
                 found.epochs.setdefault(int.from_bytes(data), index)
+            elif kind == _FATAL:
+                found.fatal_from = index
     return found
 
 
@@ -171,6 +175,13 @@ def remove_checksums(directory: Path) -> None:
     """Delete all records, oldest first. Raises `OSError`."""
     for path in _files(directory):
         remove(path)
+
+
+def sync_checksums(directory: Path) -> None:
+    """Make all records durable, also those of a process that was killed. Raises `OSError`."""
+    if paths := _files(directory):
+        for path in (*paths, directory):
+            _sync(path)
 
 
 class ChecksumFiles:
@@ -256,6 +267,12 @@ class ChecksumFiles:
     def add_state(self, index: int, sums: StateSums) -> None:
         """Store the checksums of the state at an index."""
         self._append(_record(_STATE, index, msgspec.msgpack.encode(sums)))
+
+    def note_fatal(self, first: int) -> None:
+        """Durably record that an entry stops the member, in the batch that starts at index `first`."""
+        self._append(_record(_FATAL, first, b""))
+        with suppress(OSError):
+            sync_checksums(self._directory)
 
     def set_canary_of(self, sources: int) -> None:
         """Record that this member is a canary, so that a rollback discards the checksums of its new code.

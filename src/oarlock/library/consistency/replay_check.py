@@ -8,11 +8,11 @@ the previous run has recorded: a checksum of each result, checksums of the state
 |---|---|---|
 | the state differs | refused | reported |
 | a result differs, but a later state is equal | accepted | accepted |
-| a result differs | refused | reported |
+| a result differs | refused | refused, unless `Excuses` has one; then reported |
 | no complete checksum of the state follows a changed command | refused | |
 
-Unchanged code is never refused, because no other code would do better. Nor is a canary that returns to the
-majority's code: see `RecordedChecksums.canary_of`.
+Unchanged code is only refused for a result, which a caller may have had. A state can differ harmlessly.
+A canary that returns to the majority's code is never refused: see `RecordedChecksums.canary_of`.
 
 Logged statements do not depend on the code. Their replay is only verified with another version of SQLite.
 """
@@ -27,16 +27,19 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.host.advice import wording
 from oarlock.host.clock import monotonic
 from oarlock.library.consistency.checksum_files import RecordedChecksums
+from oarlock.library.consistency.excuses import Excuses
 from oarlock.library.consistency.extension_checksums import extension_sums
+from oarlock.library.consistency.randomness_in_commands import HOW_TO_EXEMPT
 from oarlock.library.versions.code_identity import Code, had_same_files
 from oarlock.library.versions.code_rules import ReplayDiffers
 from oarlock.machine import CaptureFailed, Command
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.built_in.extensions import ENABLE
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.evolution.compatibility import SILENT, may_be_silent, mismatches
-from oarlock.machine.fingerprints import SUM_BYTES, first_conflict
+from oarlock.machine.fingerprints import SUM_BYTES, conflicts
 from oarlock.machine.snapshots.state_sums import LIVE, LOSSY, StateSums, comparable, parse_sums, paths_of
 from oarlock.machine.values.calls import decode_call
 
@@ -89,8 +92,10 @@ class ReplayCheck:
         self.stops = [index for index in sorted({*self._states, self.last}) if index > adapter.applied_index]
         self.problem = ""
         self._seconds = 0.0
-        self._lossy = any(LOSSY in each or LIVE in each for each in self._states.values())
+        self._lossy = bool(indexes) and not {LOSSY, LIVE}.isdisjoint(recorded.states[indexes[-1]])
         """Whether a clean stop of the previous code would not have written a snapshot."""
+        may_contradict = self.is_unchanged and directory and isinstance(adapter.backend, ObjectBackend)
+        self._excuses = Excuses(adapter) if may_contradict and self.stops else None
         ours, theirs = adapter.schema.parameters, recorded.code.parameters if recorded.code else {}
         adapter.commands.other_versions.learn(ours, theirs)
         self._reshaped = {
@@ -104,6 +109,28 @@ class ReplayCheck:
         """Note that the current state is right."""
         self.equal_at = self._adapter.applied_index
         self._other_result: tuple[str, int] | None = None
+        self._contradiction: tuple[str, int] | None = None
+        """The first other result of unchanged code for which there is no excuse."""
+
+    @property
+    def is_acceptable(self) -> bool:
+        """Whether the code is unchanged, and no result so far would have it refused."""
+        return self.is_unchanged and self._contradiction is None
+
+    def observe_results(self) -> None:
+        """Look at the results of the replay, if their values can matter."""
+        self._adapter.fingerprints.observe(None if self._excuses is None else self._note_result)
+
+    def _note_result(self, index: int, result: object) -> None:
+        fingerprints = self._adapter.fingerprints
+        if index >= self.last:
+            fingerprints.observe(None)
+        for start, sums in self._results:
+            if start > index:
+                break
+            theirs = sums[SUM_BYTES * (index - start) : SUM_BYTES * (index + 1 - start)]
+            if theirs and self._excuses and theirs != fingerprints.between(index, index):
+                self._excuses.note_other_result(index, result, bytes(theirs))
 
     def check_meaning(self, commands: Sequence[Command], inherited_at: int = 0) -> None:
         """Refuse the calls of the previous code that this code would decode differently.
@@ -133,27 +160,50 @@ class ReplayCheck:
             start, expected = recorded[0]
             low = max(first, start)
             theirs = bytes(expected[SUM_BYTES * (low - start) : SUM_BYTES * (end - start)])
-            place = first_conflict(sums[SUM_BYTES * (low - first) :][: len(theirs)], theirs)
-            if place is not None and self._other_result is None:
-                index = low + place
-                name = "".join(self._adapter.fingerprints.names(index, index)) or "in a session"
-                text = (
-                    f"the command {name} at index {index} has another result than when it was first applied"
-                )
-                self._other_result = text, index
-                if self._code is None:
-                    self._differs(text, index)
+            for place in conflicts(sums[SUM_BYTES * (low - first) :][: len(theirs)], theirs):
+                self._note_conflict(low + place)
             if start + len(expected) // SUM_BYTES > end:
                 break
             recorded.popleft()
+        if not self._states:  # No checksum can confirm the replay any more.
+            self._refuse_contradiction()
+
+    def _note_conflict(self, index: int) -> None:
+        name = "".join(self._adapter.fingerprints.names(index, index))
+        subject = f"the command {name or 'in a session'} at index {index}"
+        found = f"{subject} has another result than when it was first applied", index
+        self._other_result = self._other_result or found
+        if self._code is None:
+            self._differs(*found)
+        if self._excuses is not None and not self._excuses.covers(name, index):
+            self._contradiction = self._contradiction or found
+
+    def _refuse_contradiction(self) -> None:
+        if self._contradiction is None or not (
+            self.is_unchanged and self._adapter.execution.replay_runs_code
+        ):
+            return
+        text, index = self._contradiction
+        self._blame_validators(text, index)
+        raise ReplayDiffers(
+            f"{text}, although the code is unchanged: it is not deterministic",
+            "To keep what was acknowledged, restore what the command depends on, such as a file, or start a "
+            f"member that still has the state. To accept the new outcome instead, {self._how_to_accept()}. "
+            f"Then correct the command, or if its result may differ, declare it with {HOW_TO_EXEMPT}",
+            index,
+        )
 
     def reached(self) -> None:
         index = self._adapter.applied_index
         expected = self._states.pop(index, None)
+        if expected is not None and not self._states and not self._adapter.snapshots_enabled:
+            self._lossy = False  # A checksum from before the first feature level has its marks for any class.
         if self.is_certain:
             self.restart()
         elif expected is not None and (self._seconds <= _STATE_SECONDS or not self._states):
             self._check_state(expected)
+        if not self._states:
+            self._refuse_contradiction()
         if index < self.last:
             return
         if self._other_result is not None:
@@ -247,12 +297,15 @@ class ReplayCheck:
         elif before and self._earlier is None:  # compat-data: 0.2
             self._report("the type of the state has changed, so the checksums of Oarlock 0.2 do not cover it")
 
-    def _differs(self, text: str, index: int = 0) -> None:
+    def _blame_validators(self, text: str, index: int) -> None:
         if self.is_unchanged and self._adapter.has_skipped_validators:
             # A command that runs such a validator itself now fails, which would undo what was acknowledged.
             text += ", probably because it runs a validator that now rejects a stored value"
             advice = "Let that validator accept the value, for example by checking dates only in the caller"
             raise ReplayDiffers(text, f"{advice}. To accept the new outcome, {self._how_to_accept()}", index)
+
+    def _differs(self, text: str, index: int = 0) -> None:
+        self._blame_validators(text, index)
         if self.is_unchanged:
             self._report(f"{text}, although the code is unchanged: it is not deterministic")
         elif self._corrects_lost_anchors():

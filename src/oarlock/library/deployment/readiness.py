@@ -28,8 +28,12 @@ _LOG_SECONDS = 5.0
 _DIFFERENCE_SECONDS = 30.0
 """Code that differs for longer than this may do so by accident, rather than for a deployment."""
 _ACCEPT = (
-    "If that is impossible, `oarlock replica accept-build DATA_DIR` executes the latest commands again "
-    "with the new build, which may change their effects"
+    "`oarlock replica accept-build DATA_DIR` executes the latest commands again with the new build, which "
+    "may change their effects"
+)
+_REBOOT = (
+    "a machine may have rebooted without a clean stop, so no member can tell which of the latest commands "
+    "were answered"
 )
 _SAME_FILES = (
     "The source files of the class are the same. Unless a deployment is under way, give all hosts the same "
@@ -176,17 +180,23 @@ class Readiness:
         if silent := [name for member, name in existing.items() if member not in reports]:
             cause = f"the state may be on {' or '.join(silent)}, which is silent. Unless it returns,"
         unmigrated = _BEFORE_UPGRADE if self._roster.tracker.is_unmigrated else ""
+        accept = _ACCEPT + unmigrated
         files = ""
         if any(each.build == tenure.build and not tenure.allows(each.identity) for each in reports.values()):
             files = ", with the source files and the version of Python that it had before"
         if tenure.build == AUTOMATIC:
             difference = self._roster.tracker.difference(tenure)
             build, files = "the previous code", difference and f", because it differs in {difference}"
-        return (
-            f"{cause} {build} has to run once more{files}: start it on "
+        rerun = (
+            f"{build} has to run once more{files}: start it on "
             f"{existing.get(tenure.accepted_by, 'any member')}, and wait until all running members are "
-            f"healthy. Then stop it cleanly, so that it closes its replica. {_ACCEPT}{unmigrated}"
+            "healthy. Then stop it cleanly, so that it closes its replica"
         )
+        if tenure.build == AUTOMATIC and self._roster.may_hide_answers and not silent:
+            if self._roster.was_stopped_by_entry:
+                return f"{_REBOOT}. One of them has crashed this member, so keep this code: {accept}"
+            return f"{_REBOOT}. If one of them stops every member, {accept}. Otherwise, {rerun}"
+        return f"{cause} {rerun}. If that is impossible, {accept}"
 
     def outage(self) -> str:
         """Return why no member can execute commands, or "" if one does, or is about to."""

@@ -25,6 +25,8 @@ _UPGRADE_SECONDS = 300.0
 _SPLIT_SECONDS = 300.0
 """How long a rolling deployment may take from one member's start to the next one's stop."""
 _FAILURE_LENGTH_MAX = 2000
+_ANY_INDEX = 1 << 62
+"""Beyond every log. A leader can answer for an entry that its own log then loses in a power failure."""
 
 
 class Announcement(msgspec.Struct, frozen=True, tag="build"):
@@ -109,6 +111,15 @@ class Roster:
     def is_split_lasting(self) -> bool:
         return self._clock() >= self._split_since + _SPLIT_SECONDS
 
+    @property
+    def may_hide_answers(self) -> bool:
+        """Whether a power failure keeps some member from telling for which entries it has answered."""
+        return any(each.executed == _ANY_INDEX for each in self.reports.values())
+
+    @property
+    def was_stopped_by_entry(self) -> bool:
+        return self._machine.was_stopped_by_entry
+
     def silent(self) -> list[NodeId]:
         """Return the members without a report that may be running all the same."""
         is_early = self._clock() < self._started_at + _CONNECT_SECONDS
@@ -128,6 +139,8 @@ class Roster:
             self._unsettled_until = self._clock() + 2 * REPEAT_SECONDS
         versions = self._rollout.latest()
         self.tracker.is_manual = any(each is not None and not each.automatic for each in versions.values())
+        if self._machine.may_lack_records and self._condition() is Condition.CURRENT:
+            self._machine.note_caught_up()
         self.reports = reports = {own_id: self._report()}
         reports |= {member: each.report for member, each in column.current.items()}
         self.rehearsed_in = rules.latest_rehearsal(self.own, reports)
@@ -169,9 +182,11 @@ class Roster:
         )
 
     def _last_executed(self) -> int:
-        recorded = self.tracker.last_recorded()
-        if self._machine.files is None:  # Without a record, it may have executed any entry.
+        recorded = self._machine.recorded_until()
+        if recorded is None:  # Without a record, it may have executed any entry.
             return self.runtime.raft.log.last_index
+        if self._machine.may_lack_records:
+            return _ANY_INDEX
         return max(recorded, self.runtime.applied_index)
 
     def _failure(self) -> str:

@@ -306,7 +306,8 @@ class _Embedded(Application):
             directory.mark_extended()  # 0.1 would skip the commands that it does not know
             policy = self._assembly.policy or SnapshotPolicy()
             archive = directory.open_archive(policy.archive_seconds, policy.archive_bytes, time.time)
-            self._machine.archive = archive
+            self._machine.directory, self._machine.archive = directory, archive
+            parts.callback(self._machine.sync_records)
         path = None if directory is None else str(directory.path)
         self._machine.adapter.backend.open(path, is_new=self._is_new)
         return self._machine

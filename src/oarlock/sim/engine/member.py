@@ -67,6 +67,8 @@ class SimMember(Application):
     Attributes:
         name: the name of the machine, and of the member.
         runtime: the runtime of the current process, or None if there is no process or it is still recovering.
+        data_dir: the data directory that the latest process has opened.
+        boots: how often the machine has rebooted, or has got another disk.
         participated: whether the member has ever participated in its cluster.
         lost: whether the member's data is lost or stale. `lost` is cleared when the member rejoins with a new
             ID.
@@ -101,6 +103,7 @@ class SimMember(Application):
         self.machine: Machine | None = None
         self.transport: SimTransport | None = None
         self.storage: DiskStorage | None = None
+        self.data_dir: DataDir | None = None
         self.lost = False
         self.seed: SimMember | None = None
         self.is_leaving = self.has_left = False
@@ -134,7 +137,7 @@ class SimMember(Application):
         self._parts = AsyncExitStack()
         """The member's components that a clean shutdown has to close."""
         self._failed_starts = 0
-        self._boots = 0
+        self.boots = 0
         self._store_synced = True
         """Whether the last process closed the store cleanly, or there is no store."""
         self._errors_before = 0
@@ -230,7 +233,7 @@ class SimMember(Application):
         self.wanted = False
         if power:
             self.host.powered = False
-            self._boots += 1
+            self.boots += 1
             self.disk.lose_power()
             if not self._store_synced:
                 self.log("disk", f"the store lost {self._tear_store()} changes")
@@ -251,7 +254,7 @@ class SimMember(Application):
         """Replace the files on the disk, and delete the store, which the member can always rebuild."""
         self.lost, self.has_left = True, False
         self.disk.replace(files)
-        self._boots += 1
+        self.boots += 1
         self._store_synced = True
         shutil.rmtree(self.directory, ignore_errors=True)
 
@@ -262,7 +265,7 @@ class SimMember(Application):
             return 0
         from oarlock.sim.engine.torn_store import tear  # imported lazily: `storm` does not need LMDB
 
-        return tear(directory, self.world.stream(f"{self.name}/{self._boots}/store"))
+        return tear(directory, self.world.stream(f"{self.name}/{self.boots}/store"))
 
     def stop(self) -> None:
         """Shut the process down cleanly: transfer leadership, flush pending writes, and close everything."""
@@ -397,7 +400,7 @@ class SimMember(Application):
             random=world.stream(f"{process}/node"),
             new_id=self._new_id,
             date=lambda: 1 + world.now,
-            boot_id=f"{world.stream(f'{self.name}/boot {self._boots}').getrandbits(128):032x}",
+            boot_id=f"{world.stream(f'{self.name}/boot {self.boots}').getrandbits(128):032x}",
             segment_bytes=parameters.segment_bytes,
             log_options=lambda: {
                 "entries_kept": parameters.trailing_entries,
@@ -514,7 +517,7 @@ class SimMember(Application):
             self.log("disk", "the store cannot be trusted: discarded")
         if directory is not None and (budget := self.parameters.archive) is not None:
             directory.open_archive(budget.seconds, budget.bytes, lambda: 1 + self.world.now)
-        self._parts, self._store_synced = parts, False
+        self.data_dir, self._parts, self._store_synced = directory, parts, False
         self.openings += 1
         if self._setting.has_store:
             # Imported lazily: `storm` does not need LMDB.

@@ -67,6 +67,7 @@ class LibraryMember(AdapterWrapper):
     async def run(self, member: SimMember, runtime: Runtime) -> None:
         """Start the components, and stop them when cancelled."""
         components, restored = self.components, _restored(member, runtime)
+        self._machine.directory = member.data_dir
         try:
             await components.start(
                 runtime, AsyncExitStack(), restored=restored, admin=None, admin_handlers={}

@@ -40,6 +40,7 @@ class Deployer:
     Attributes:
         builds: Those from which the reckless deployments choose. The cluster starts with the first.
         two_at_most: Whether a third build also replaces one of the two that the hosts have.
+        blackout_share: The probability that all hosts lose power once, and return with the next build.
         is_done: Whether all members are healthy, and have the final build.
         identities: The builds that have run, by what the log calls them.
         rescues: How often a build had to run once more.
@@ -64,6 +65,7 @@ class Deployer:
         self._unneeded_at = self._restarted_at = 0.0
         self._latest: SimMember | None = None
         self.rescues = 0
+        self.blackout_share = 0.0
 
     def build_for(self, host: str) -> str:
         """Return the build of a host's next process."""
@@ -79,6 +81,9 @@ class Deployer:
         seconds, self._kill_share = cluster.parameters.safety_seconds, self._random.choice((0.0, 0.5, 1.0))
         for _ in range(round(seconds * self._random.choice((0.5, 1.0, 2.0)))):
             cluster.world.at(self._random.uniform(0.15, 0.95) * seconds, self._step)
+        chance = cluster.world.stream("blackouts")
+        if chance.random() < self.blackout_share:
+            cluster.world.at(chance.uniform(0.3, 0.95) * seconds, self._black_out)
         cluster.world.after(_TICK_SECONDS, self._tick)
 
     @contextmanager
@@ -98,6 +103,15 @@ class Deployer:
             build = self.builds[0]
         if others := [each for each in members if self.build_for(each.name) != build]:
             self.deploy(self._random.choice(others), build, kill=self._random.random() < self._kill_share)
+
+    def _black_out(self) -> None:
+        members = [each for each in self._cluster.members.values() if not each.removed]
+        for member in members:
+            if member.alive:
+                member.kill(power=True)
+                self._stopping[member] = member.starts
+        for member in members:
+            self.deploy(member, self._target, kill=True)
 
     def _tick(self) -> None:
         world = self._cluster.world

@@ -3,23 +3,29 @@
 If no majority shares an automatic build, all members execute, and only equal logic keeps their answers right.
 So a run either has edits that change the fee, of which the hosts have at most two at a time, or any mixture
 of harmless edits. One of those gives each host a build of its own.
+
+In some runs, all hosts lose power at once, and return with an edit.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from oarlock.library.builds.identity import default_build
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.world import World
 from oarlock.sim.workloads.builds.members import BuildMember
+from oarlock.sim.workloads.builds.records import Records
 from oarlock.sim.workloads.builds.tills import HARMLESS, TILLS
 from oarlock.sim.workloads.builds.workload import BuildsWorkload
 from oarlock.sim.workloads.workload import Client
 
 _HARMLESS_SHARE = 0.3
+_BLACKOUT_SHARE = 0.5
 
 
 class EditsWorkload(BuildsWorkload):
@@ -33,6 +39,8 @@ class EditsWorkload(BuildsWorkload):
         super().__init__(TILLS | HARMLESS)
         self._wanted = builds
         self._is_harmless = False
+        self._records = defaultdict[str, Records](Records)
+        self.deployer.blackout_share = _BLACKOUT_SHARE
 
     @contextmanager
     def environment(self, world: World, directory: Path) -> Iterator[None]:
@@ -46,6 +54,13 @@ class EditsWorkload(BuildsWorkload):
     def name_of(self, build: str, adapter: MachineAdapter) -> str:
         return default_build(adapter)
 
+    def member_started(self, member: SimMember) -> None:
+        records = self._records[member.name]
+        if records.note_start(member):
+            self.build_counts["starts with lost records"] += 1
+        self.processes[member.name].components.machine.recorded_until = records.until
+        super().member_started(member)
+
     def corrected(self, build: str) -> str:
         return build if self._is_harmless else super().corrected(build)
 
@@ -53,6 +68,7 @@ class EditsWorkload(BuildsWorkload):
         return self.tills[one].FEE == self.tills[other].FEE
 
     def applied(self, process: BuildMember) -> None:
+        self._records[process.host].note_applied(process.applied_index)
         if process.tracker.tenure.number > self.tenures and not process.tracker.tenure.build:
             self.build_counts["tenures in which all execute"] += 1
         super().applied(process)
