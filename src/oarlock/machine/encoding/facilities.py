@@ -6,6 +6,7 @@ Using one changes its insides, but tells no later command anything, so it is not
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache
 
 LAZY_SETTINGS = "django.LazySettings"
@@ -23,7 +24,7 @@ _BASES = frozenset(
 
 
 @lru_cache(maxsize=4096)
-def facility_of(cls: type) -> str:
+def _facility_of(cls: type) -> str:
     """Return the package and the name of the base class that makes a class a facility, or "".
 
     A subclass from another package is none, because it could add state.
@@ -31,6 +32,9 @@ def facility_of(cls: type) -> str:
     package = _package_of(cls)
     names = (f"{package}.{base.__name__}" for base in cls.__mro__ if _package_of(base) == package)
     return next(filter(_BASES.__contains__, names), "")
+
+
+facility_of: Callable[[type], str] = _facility_of
 
 
 def _package_of(cls: type) -> str:
