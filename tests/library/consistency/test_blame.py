@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from contextlib import AsyncExitStack, closing
+from pathlib import Path
 
 import pytest
 
@@ -148,3 +150,66 @@ async def test_new_calls_are_refused_before_they_are_logged_but_a_retry_gets_its
             gauges = {each.name: each.samples[0].value for each in member_metrics(status) if each.samples}
             assert gauges["oarlock_replicas_differ"] == 1
             assert gauges["oarlock_difference_index"] == status.difference.index
+
+
+class Bank(oarlock.StateMachine, caches=["fee"]):
+    """Its fee stands for anything that a deployment can change unnoticed, such as a library's version."""
+
+    balance: int = 0
+
+    def __init__(self, fee: int) -> None:
+        self.fee = fee
+
+    @oarlock.command
+    def deposit(self) -> int:
+        self.balance += 100 - self.fee
+        return self.balance
+
+
+@pytest.mark.slow
+async def test_no_member_refuses_a_correct_command_after_an_unnoticed_deployment(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    for name in ("INTERVAL", "STATE_INTERVAL", "_STATE_SHARE"):
+        monkeypatch.setattr(replica_check, name, 0.05)
+    verdicts: Counter[tuple[int, str]] = Counter()
+
+    def count_calls_of(name: str) -> None:
+        method = getattr(Blame, name)
+
+        def counted(blame: Blame, *arguments: object) -> None:
+            method(blame, *arguments)
+            verdicts[id(blame), name] += 1
+
+        monkeypatch.setattr(Blame, name, counted)
+
+    async def until_both_have(name: str) -> None:
+        verdicts.clear()
+        await until(lambda: sum(count > 1 for key, count in verdicts.items() if key[1] == name) == 2)
+
+    count_calls_of("note_equal_states")
+    count_calls_of("refuse_cause")
+    with closing(PortReservation()) as ports:
+        peers = {name: f"http://{HOST}:{ports.take()}" for name in "ab"}
+        async with AsyncExitStack() as of_a, AsyncExitStack() as of_b:
+
+            async def deploy(name: str, stack: AsyncExitStack, fee: int) -> oarlock.Replica[Bank]:
+                await stack.aclose()
+                replica = oarlock.Replica(
+                    Bank(fee), name=name, data_dir=tmp_path / name, initial_cluster=peers
+                )
+                return await stack.enter_async_context(replica)
+
+            a, b = await asyncio.gather(deploy("a", of_a, 0), deploy("b", of_b, 0))
+            await until_started([a, b])
+            await a.submit(Bank.deposit)
+            await until_both_have("note_equal_states")
+            a = await deploy("a", of_a, 1)
+            await until_both_have("note_equal_states")
+            await a.submit(Bank.deposit)
+            await until_both_have("refuse_cause")
+            b = await deploy("b", of_b, 1)
+            await until_started([a, b])
+            for each in (a, b, a, b):
+                await each.submit(Bank.deposit)
+                await until_both_have("refuse_cause")

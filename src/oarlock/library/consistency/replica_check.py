@@ -150,6 +150,7 @@ class ReplicaCheck:
         self._machine = machine.adapter
         self._repair = repair
         self._blame = Blame(machine.adapter)
+        runtime.observe_connections(self._blame.note_connection)
         self._clock = asyncio.get_running_loop().time
         self.trusted = trusted
         self._holding = holding
