@@ -370,8 +370,10 @@ class RemoteService(Service):
 
     def _explain(self, timeout: RequestTimeout) -> str:
         """Say why a read barrier has timed out. It needs a quorum, and then waits for committed entries."""
-        runtime = self.frontend.runtime
+        runtime, router = self.frontend.runtime, self.frontend.reads.router
         why = MIGRATING if timeout._why == MIGRATING else runtime.explain_wait()
+        if router is not None and runtime.stands_by:  # It does not wait for entries, but for another build.
+            why = router.obstacle() or why
         if not why and runtime.applied_index < runtime.commit_index:
             why = "it has yet to apply earlier commands"
         return why if why and runtime.leader_id else "it cannot reach a quorum"
