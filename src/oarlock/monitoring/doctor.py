@@ -391,6 +391,8 @@ def _builds(view: ClusterView) -> Iterator[Finding]:
             yield warning(f"build= does not protect this cluster: {why}", advice)
         else:
             yield info(f"all members execute the commands: {why}", advice)
+    if uncovered := max(each.uncovered for each in builds):
+        yield info(uncovered, "until then, stop all members cleanly to change a setting that commands read")
     build = max(builds, key=lambda each: len(each.members))
     if all(each.outage for each in builds):
         yield critical("no member executes commands", build.outage)

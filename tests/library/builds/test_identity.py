@@ -72,6 +72,44 @@ def test_a_module_counts_if_the_class_uses_it(tmp_path, monkeypatch, outside, in
             sys.modules.pop(name, None)
 
 
+@pytest.mark.parametrize(
+    ("outside", "inside", "edited", "counts"),
+    [
+        ("", "from kiosk.prices import PRICE; self.total += PRICE", "prices", True),
+        ("", "import kiosk.prices; self.total += kiosk.prices.PRICE", "prices", True),
+        ("", "from . import prices; self.total += prices.PRICE", "rates", True),
+        ("def price(): from .prices import PRICE; return PRICE", "self.total += price()", "rates", True),
+        ("class Fee:\n def __int__(self): from .rates import RATE", "self.total = int(Fee())", "rates", True),
+        ("", "from .rates import RATE; self.total += RATE", "prices", False),
+        ("def main(): import kiosk.prices", "import json; self.total += 1", "prices", False),
+    ],
+)
+def test_an_automatic_build_covers_the_files_that_a_command_imports(
+    tmp_path, monkeypatch, outside, inside, edited, counts
+) -> None:
+    (package := tmp_path / "kiosk").mkdir()
+    (package / "__init__.py").touch()
+    (package / "shop.py").write_text(SHOP.format(outside=outside, inside=inside))
+    (package / "prices.py").write_text("from .rates import RATE\nPRICE = 1 * RATE\n")
+    (package / "rates.py").write_text("RATE = 1\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def build():
+        adapter = MachineAdapter(import_module("kiosk.shop").Shop())
+        return identify_build(AUTOMATIC, adapter, survey_code(adapter)).build
+
+    try:
+        before, path = build(), package / f"{edited}.py"
+        assert not {"kiosk.prices", "kiosk.rates"} & sys.modules.keys()
+        path.write_bytes(path.read_text().replace("\n", "\r\n").encode())
+        assert (build(), build().alias) == (before, before.alias)
+        path.write_text(path.read_text().replace("1", "2"))
+        assert (build() != before) == counts
+    finally:
+        for name in ("kiosk", "kiosk.shop"):
+            sys.modules.pop(name, None)
+
+
 BANK = """
 import decimal, enum, oarlock, pydantic, time, types, typing
 FEE = 1

@@ -233,3 +233,48 @@ def test_an_entry_is_unclaimed_only_if_every_member_says_so() -> None:
     assert rules.first_unclaimed((1, 2, 3), reports) == 15
     assert rules.first_unclaimed((1, 2, 3, 4), reports) is None
     assert rules.first_unclaimed((1, 2, 3), reports | {1: NEW}) is None
+
+
+BY_FILES = Tenure(2, AUTOMATIC, sources=7, commands=(0,))
+
+
+def on_hosts(sources: tuple[int, ...], files: tuple[int, ...], tenure: Tenure) -> dict[int, Report]:
+    """Return the reports of members with these automatic builds and files. Files of 0 stand for 0.11."""
+    reports = automatic(*sources, tenure=tenure)
+    return {m: replace(each, alias=files[m - 1], files=files[m - 1]) for m, each in reports.items()}
+
+
+@pytest.mark.parametrize(
+    ("voters", "tenure", "sources", "files", "expected"),
+    [
+        pytest.param(3, FIRST, (1, 2, 3), (6, 7, 7), True, id="hosts"),
+        pytest.param(3, OPEN, (1, 2, 3), (7, 7, 7), True, id="open"),
+        pytest.param(3, FIRST, (1, 2, 2), (7, 7, 7), False, id="majority"),
+        pytest.param(3, FIRST, (1, 2), (7, 7), False, id="one is down"),
+        pytest.param(3, FIRST, (1, 2, 3), (0, 7, 7), False, id="0.11"),
+        pytest.param(3, FIRST, (1, 2, 3), (6, 7, 8), False, id="three edits"),
+        pytest.param(2, FIRST, (1, 2), (7, 7), False, id="a rolling change of a setting"),
+        pytest.param(4, FIRST, (1, 2, 3, 4), (7, 7, 8, 8), True, id="a tie of files"),
+        pytest.param(3, BY_FILES, (1, 2), (7, 8), True, id="stays during a deployment"),
+        pytest.param(3, BY_FILES, (1, 2, 2), (7, 7, 7), False, id="returns"),
+    ],
+)
+def test_source_files_only_count_while_no_majority_shares_a_build(voters, tenure, sources, files, expected):
+    configuration, reports = (
+        Configuration(voters=tuple(range(1, voters + 1))),
+        on_hosts(sources, files, tenure),
+    )
+    assert rules.goes_by_files(configuration, tenure, reports, is_lasting=False) is expected
+
+
+def test_a_member_executes_under_either_checksum_of_its_build() -> None:
+    reports = on_hosts((1, 2), (7, 8), FIRST)
+    for view in reports, rules.by_files(reports):
+        allowed = [tenure.allows(each.identity) for tenure in (FIRST, BY_FILES) for each in view.values()]
+        assert allowed == [True, False, True, False]
+
+
+def test_all_execute_at_once_when_a_rollback_brings_a_member_that_ignores_source_files() -> None:
+    two = Configuration(voters=(1, 2))
+    assert rules.must_open(two, BY_FILES, on_hosts((1, 2), (0, 7), BY_FILES), is_lasting=False)
+    assert not rules.must_open(two, BY_FILES, on_hosts((1, 1), (0, 7), BY_FILES), is_lasting=False)

@@ -15,7 +15,7 @@ from oarlock.library.member import snapshot_timing
 from oarlock.machine.built_in.tenure import AUTOMATIC
 from tests.library.deployment import test_deployment
 from tests.library.deployment.test_long_logs import crash
-from tests.polling import comes_true, until, until_started
+from tests.polling import PATIENCE, comes_true, until, until_started
 
 pytestmark = pytest.mark.slow
 shops = test_deployment.shops
@@ -31,7 +31,7 @@ class Till(oarlock.StateMachine):
         return self.balance
 
 
-def bank(fee: int = 0, host: str = "") -> Any:
+def bank(fee: int = 0, host: str = "", files: str = "") -> Any:
     class Bank(oarlock.StateMachine):
         balance: int = 0
 
@@ -45,6 +45,7 @@ def bank(fee: int = 0, host: str = "") -> Any:
         def read(self) -> int:
             return self.balance
 
+    Bank.__qualname__ += files  # The classes are in one file, so only this tells their sources apart.
     return Bank
 
 
@@ -76,7 +77,7 @@ def bank_without_snapshots(host: str) -> Any:
         def clear(self) -> None:
             self.balance = 0
 
-    Plain.__qualname__ += host  # The classes are in one file, so only this tells their sources apart.
+    Plain.__qualname__ += host
     return Plain
 
 
@@ -151,10 +152,56 @@ async def test_a_member_with_a_battery_stands_by_while_a_key_expires(shops, monk
     assert [await deposit(shops[name]) for name in "abc"] == [399, 498, 597]
 
 
-async def test_all_members_execute_while_each_has_another_build(shops) -> None:
+async def until_by_files(shops: Any, is_by_files: bool = True) -> None:
+    await until(lambda: all(bool(build_of(each).uncovered) == is_by_files for each in shops.values()))
+    await until_all_execute(shops, AUTOMATIC)
+
+
+async def test_source_files_protect_an_edit_while_a_value_differs_between_hosts(shops) -> None:
     await shops.start("abc", bank(), build=None)
     for name in "abc":
-        await shops.deploy(name, bank(host=name), build=None)
+        await shops.deploy(name, bank(host=name, files="1"), build=None)
+    await until_by_files(shops)
+    await until(lambda: "The hosts differ in the command deposit" in build_of(shops["a"]).uncovered)
+    assert "not the settings" in build_of(shops["a"]).uncovered
+
+    await shops.deploy("a", bank(fee=1, host="a", files="2"), build=None)
+    assert [await deposit(shops[name]) for name in "abc"] == [100, 200, 300]
+    assert build_of(shops["a"]).difference == "the source files"
+    for name in "bc":
+        await shops.deploy(name, bank(fee=1, host=name, files="2"), build=None)
+    assert [await deposit(shops[name]) for name in "abc"] == [399, 498, 597]
+
+    # Once a majority shares a build again, that covers a change of the fee in unedited files.
+    await shops.deploy("abc", bank(fee=1, files="3"), build=None)
+    await until_by_files(shops, False)
+    await shops.deploy("a", bank(fee=2, files="3"), build=None)
+    assert [await deposit(shops[name]) for name in "abc"] == [696, 795, 894]
+
+
+async def test_a_remote_client_learns_that_calls_wait_for_the_previous_code(shops) -> None:
+    await shops.start("abc", bank(), build=None)
+    await shops.stop("b")
+    await shops.deploy("a", edited := bank(fee=1), build=None)
+    async with oarlock.connect(edited, shops.serve["a"], request_timeout=PATIENCE) as client:
+        assert await client.submit(edited.deposit, 100) == 100
+        await crash(shops, "c")
+        await shops.start("b", edited, build=None, waits=False)
+        await until(lambda: all("has to run once more" in each.health().reason for each in shops.values()))
+        async with oarlock.connect(edited, [shops.serve[name] for name in "abc"]) as later:
+            calls = [
+                call
+                for each in (shops["a"].within(2), client.within(2), later.within(2))
+                for call in (each.submit(edited.deposit, 100), each.query(edited.read))
+            ]
+            errors = await asyncio.gather(*calls, return_exceptions=True)
+    assert [each for each in errors if "the previous code has to run once more" not in str(each)] == []
+
+
+async def test_all_members_execute_while_each_has_another_build_and_other_files(shops) -> None:
+    await shops.start("abc", bank(), build=None)
+    for name in "abc":
+        await shops.deploy(name, bank(host=name, files=name), build=None)
         await deposit(shops[name])
     await until_all_execute(shops, "")
     assert "no majority" in build_of(shops["a"]).unprotected

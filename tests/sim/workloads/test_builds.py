@@ -167,10 +167,22 @@ def test_an_edit_takes_no_answer_back(members: int) -> None:
 
 
 @pytest.mark.slow
-def test_all_members_execute_if_each_host_has_its_own_build() -> None:
-    report = edit(["logging", "logging"], 1)
+def test_an_edit_takes_no_answer_back_if_each_host_has_its_own_build() -> None:
+    report = edit(["logging", "logging/dear"], 1)
     assert report.failure is None
+    assert report.builds["tenures by source files"]
     assert report.builds["lost hosts"] == 1
+
+
+@pytest.mark.mutations
+def test_a_bug_that_ignores_the_source_files_is_caught(find_seed: FindSeed) -> None:
+    def is_caught(seed: int) -> bool:
+        return "two builds" in (edit(["logging", "logging/dear"], seed).failure or "")
+
+    with broken(
+        Mutation("no_files", "", build_rules.goes_by_files, "if _ignores_files(reports) or", "if 1 or")
+    ):
+        find_seed(range(60), is_caught)
 
 
 @pytest.mark.mutations

@@ -1,31 +1,29 @@
 """Identifies the code behind the name of a build, because a program can be edited and keep its name.
 
 A named build is identified by its source files. An automatic one is not, because line endings or a constant
-for each host would then keep members apart for ever, and a comment would start a deployment.
+for each host would then keep members apart for ever, and a comment would start a deployment. Its files only
+count while a value that differs between hosts leaves no majority: see `rules.goes_by_files`.
 """
 
 from __future__ import annotations
 
-import ast
-import sys
-from collections.abc import Collection, Container, Iterator
+from collections.abc import Collection
 from contextlib import suppress
 from decimal import getcontext
-from importlib.machinery import PathFinder
-from importlib.util import resolve_name
 from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
 from msgspec.structs import replace
 
-from oarlock.library.source_code import code_of, is_program, source_modules
+from oarlock.library.builds.program_files import ProgramFiles, checksum_of_text
+from oarlock.library.source_code import code_of
 from oarlock.library.versions.code_identity import Survey, settings_of
 from oarlock.library.versions.indirect_code import checksum_in_build, reached_by_commands
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.analysis.contents import Program, file_of, globals_of, is_installed, package_of
+from oarlock.machine.analysis.contents import Program, package_of
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.built_in.tenure import AUTOMATIC, Build, runs_application
+from oarlock.machine.built_in.tenure import AUTOMATIC, AutomaticBuild, Build, runs_application
 from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.evolution.nodes import Types
@@ -82,14 +80,15 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
     """Describe the build of a state machine that is still in its initial state."""
     if not name:
         return BuildIdentity(Build(""), {}, {}, {})
-    if name == AUTOMATIC:
-        return _automatic_build(adapter, survey)
+    program_files, cls = ProgramFiles(), type(adapter.backend.machine)
     # All commands depend on a method such as `FlaskMachine.create_app`, although none of them names it.
-    used = survey.names.union(getattr(type(adapter.backend.machine), "__oarlock_prepares__", ()))
-    # Unlike `Code.sources`, this must not change with the release of Oarlock or of Python.
-    modules = [*filter(is_program, source_modules(adapter, used, lambda module: _providers(module, used)))]
-    files = {file for module in modules for file in (file_of(module), *_lazily_imported(module, used))}
-    sources = crc32(type(adapter.backend.machine).__qualname__.encode(), code_of(map(Path, files))) or 1
+    files = program_files.of_class(adapter, survey.names.union(getattr(cls, "__oarlock_prepares__", ())))
+    if name == AUTOMATIC:
+        identity = _automatic_build(adapter, survey, program_files)
+        sources = crc32(repr(identity.checksums).encode()) or 1
+        alias = crc32(cls.__qualname__.encode(), checksum_of_text(files)) or 1
+        return identity._replace(build=AutomaticBuild(AUTOMATIC, sources, alias))
+    sources = crc32(cls.__qualname__.encode(), code_of(map(Path, files))) or 1
     logic = survey.code.logic | {SWITCH: survey.upgrades}
     if adapter.backend.machine is not adapter.machine:  # All commands of a `Machine` run its method `apply`.
         logic = dict.fromkeys(logic, logic["apply"])
@@ -97,7 +96,7 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
     return BuildIdentity(Build(name, sources), commands, {}, {})
 
 
-def _automatic_build(adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
+def _automatic_build(adapter: MachineAdapter, survey: Survey, program_files: ProgramFiles) -> BuildIdentity:
     schema, declared = adapter.schema, adapter.commands.declared
     commands: dict[str, object] = {
         name: (
@@ -119,16 +118,17 @@ def _automatic_build(adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     for name, _ in settings_of(adapter):
         inputs[f"the setting {name}"] = checksum_in_build(attributes(machine)[name], program)
     with suppress(Exception):  # Looking at an object can run any code of its class.
-        functions, values, classes = reached_by_commands(adapter, survey.named_functions)
-        inputs["a table, an enum or a global setting"] = values
-        inputs[_INDIRECT] = functions
-        inputs["the base of an exception, or the comparison of a dataclass"] = classes
+        reached = reached_by_commands(adapter, survey.named_functions)
+        inputs["a table, an enum or a global setting"] = reached.values
+        inputs[_INDIRECT] = reached.indirect
+        inputs["the base of an exception, or the comparison of a dataclass"] = reached.classes
+        if imported := program_files.imported_by(reached.functions):
+            inputs["a module that a command imports inside a function"] = checksum_of_text(imported)
     declarations: dict[str, object] = {
         "the type of the state": {path: _stable(each) for path, each in schema.state.items()},
         "a declaration of the class": (declared.version, schema.retired, sorted(declared.skip)),
     }
-    identity = BuildIdentity(Build(AUTOMATIC), *map(_checksums_of, (commands, inputs, declarations)))
-    return identity._replace(build=Build(AUTOMATIC, crc32(repr(identity.checksums).encode()) or 1))
+    return BuildIdentity(Build(AUTOMATIC), *map(_checksums_of, (commands, inputs, declarations)))
 
 
 def _stable(types: Types) -> Types:
@@ -141,60 +141,3 @@ def _stable(types: Types) -> Types:
 
 def _checksums_of(values: dict[str, object]) -> dict[str, int]:
     return {name: crc32(f"{name} {checksum(each)}".encode()) for name, each in values.items()}
-
-
-class _Import(NamedTuple):
-    module: str
-    name: str
-    """What the statement takes from the module, or ""."""
-    bound_as: str
-    function: str
-    """The function that has the statement, or "" if it runs when its own module is imported."""
-
-
-def _providers(module: str, used: Container[str]) -> Iterator[str]:
-    """Yield the modules from which a module imports some names. A constant does not know where it is from."""
-    own = globals_of(sys.modules.get(module))
-    for each in _imports_of(module):
-        if not each.function and (each.name == "*" or (each.bound_as in used and each.bound_as in own)):
-            yield each.module
-
-
-def _lazily_imported(module: str, used: Container[str]) -> Iterator[str]:
-    """Yield the program's files that the used functions of a module import, even if they have not run yet."""
-    for each in _imports_of(module):
-        if each.function in used and is_program(each.module):
-            is_own = package_of(each.module) == package_of(module)
-            files = _files_along(f"{each.module}.{each.name}".rstrip("."))
-            yield from (file for file in files if is_own or not is_installed(file))
-
-
-def _files_along(name: str) -> Iterator[str]:
-    """Yield the files of a module and of its packages, without importing any."""
-    path = None
-    for part in name.split("."):
-        if (spec := PathFinder.find_spec(part, path)) is None:
-            return
-        if spec.origin:
-            yield spec.origin
-        path = [*(spec.submodule_search_locations or ())]
-
-
-def _imports_of(module: str) -> Iterator[_Import]:
-    package = globals_of(sys.modules.get(module)).get("__package__")
-    left: list[tuple[ast.AST, str]] = []
-    with suppress(OSError, SyntaxError, ValueError):  # The module may have no source file.
-        left.append((ast.parse(Path(file_of(module)).read_bytes()), ""))
-    while left:
-        node, function = left.pop()
-        if isinstance(node, ast.Import):
-            yield from (_Import(each.name, "", "", function) for each in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            with suppress(ImportError):  # A script may try a relative import first.
-                source = resolve_name("." * node.level + (node.module or ""), package)
-                yield from (
-                    _Import(source, each.name, each.asname or each.name, function) for each in node.names
-                )
-        elif not isinstance(node, ast.expr):
-            inside = node.name if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) else function
-            left += [(child, inside) for child in ast.iter_child_nodes(node)]

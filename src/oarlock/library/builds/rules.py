@@ -13,10 +13,11 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from oarlock.library.versions.code_rules import is_quorum
 from oarlock.machine.built_in.sessions import MANAGEMENT
-from oarlock.machine.built_in.tenure import AUTOMATIC, Build, Tenure
+from oarlock.machine.built_in.tenure import AUTOMATIC, BY_FILES, AutomaticBuild, Build, Tenure
 from oarlock.raft.types import Configuration, NodeId
 from oarlock.runtime.divergence import agreed_value
 
@@ -157,9 +158,13 @@ class Report(msgspec.Struct, frozen=True):
     """Its `Code.sources`."""
     bytecode: int = 0
     """A checksum of its code that no setting and no named constant changes."""
+    alias: int = 0
+    """The `AutomaticBuild.alias` of its build. It is 0 for any other build, and on Oarlock 0.11."""
 
     @property
     def identity(self) -> Build:
+        if self.alias:
+            return AutomaticBuild(self.build, self.sources, self.alias)
         return Build(self.build, self.sources)
 
 
@@ -257,6 +262,60 @@ def successor(configuration: Configuration, tenure: Tenure, reports: Reports) ->
     return max((each for each in others if _may_be_wanted(configuration, each, reports)), default=None)
 
 
+# ---- Builds that differ between hosts
+
+
+def by_files(reports: Reports) -> dict[NodeId, Report]:
+    """Return the reports as they would be if source files identified the automatic builds."""
+    return {
+        member: replace(each, sources=each.alias, alias=each.sources, commands=(BY_FILES, *each.commands))
+        if each.alias
+        else each
+        for member, each in reports.items()
+    }
+
+
+def goes_by_files(
+    configuration: Configuration, tenure: Tenure, reports: Reports, *, is_lasting: bool
+) -> bool:
+    """Whether all further decisions are made from the reports `by_files`.
+
+    A value that differs between hosts gives each one its own automatic build. Their source files still tell
+    an edit, but not a changed setting. So they only count while no majority shares an automatic build.
+
+    Args:
+        is_lasting: See `must_open`.
+    """
+    if _ignores_files(reports) or _has_majority(configuration, _reliable(reports)):
+        return False
+    if tenure.is_by_files:
+        return True
+    if not tenure.build:
+        return _has_majority(configuration, by_files(_automatic_voters(configuration, reports)))
+    if not is_split(configuration, tenure, reports) or is_split(configuration, tenure, by_files(reports)):
+        return False
+    # With two voters, a rolling change of a setting looks the same, and the build in force still covers it.
+    return is_lasting or len(configuration.voters) > 2
+
+
+def _ignores_files(reports: Reports) -> bool:  # compat-peer: 0.11
+    """Whether a member with an automatic build would stand by in every tenure that goes by source files."""
+    return any(each.build == AUTOMATIC and not each.alias for each in reports.values())
+
+
+def _has_majority(configuration: Configuration, reports: Reports) -> bool:
+    """Whether a majority of the voters shares any build."""
+    return any(is_quorum(configuration, _with_build(reports, each.identity)) for each in reports.values())
+
+
+def _automatic_voters(configuration: Configuration, reports: Reports) -> Reports:
+    """Return the reports of the voters if all are up with automatic builds, and otherwise none."""
+    reliable = _reliable(reports)
+    voters = {member: reliable[member] for member in configuration.voters if member in reliable}
+    are_all_up = len(voters) == len(configuration.voters) and not configuration.outgoing
+    return voters if are_all_up and _are_automatic(voters) else {}
+
+
 # ---- Switching
 
 
@@ -296,6 +355,9 @@ def must_open(configuration: Configuration, tenure: Tenure, reports: Reports, *,
     executors = _in_force(_having(_reliable(reports), Condition.CURRENT), tenure)
     if executors and all(each.lacks_snapshots for each in executors.values()):
         return True
+    if tenure.is_by_files and _ignores_files(reports):  # compat-peer: 0.11, in a rollback
+        voters = _automatic_voters(configuration, reports)
+        return bool(voters) and not _has_majority(configuration, voters)
     # Different edits, as in a deployment beside a canary, may well give different answers.
     files = {member: each.files for member, each in reports.items()}
     # A majority would not do here, because an edit of a constant leaves the bytecode of the code before it.
@@ -307,11 +369,8 @@ def must_open(configuration: Configuration, tenure: Tenure, reports: Reports, *,
 
 def is_split(configuration: Configuration, tenure: Tenure, reports: Reports) -> bool:
     """Whether all voters are up with automatic builds, none of which has a majority."""
-    reliable = _reliable(reports)
-    voters = {member: reliable[member] for member in configuration.voters if member in reliable}
-    if configuration.outgoing or len(voters) < len(configuration.voters) or not _are_automatic(voters):
-        return False
-    if any(is_quorum(configuration, _with_build(voters, each.identity)) for each in voters.values()):
+    voters = _automatic_voters(configuration, reports)
+    if not voters or _has_majority(configuration, voters):
         return False
     # Every deployment to an even number of voters passes through a tie, in which any host can still be lost.
     builds = {each.identity for each in voters.values()}

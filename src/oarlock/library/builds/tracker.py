@@ -182,7 +182,9 @@ class BuildTracker:
     def difference(self, tenure: Tenure) -> str:
         """Return what distinguishes this member's automatic build from that of a tenure, or ""."""
         is_other = self.own.is_automatic and tenure.build == AUTOMATIC and not tenure.allows(self.own)
-        return self.identity.difference(tenure.commands) if is_other else ""
+        if not is_other:
+            return ""
+        return "the source files" if tenure.is_by_files else self.identity.difference(tenure.commands)
 
     def note_outdated(self, is_outdated: bool) -> None:
         if is_outdated or self._is_outdated:

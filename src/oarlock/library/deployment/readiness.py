@@ -93,14 +93,32 @@ class Readiness:
                 f"{difference}. {advice}"
             )
         if not own.identity.is_automatic or tracker.latest.build:
-            return ""
-        others = [each for each in self._roster.reports.values() if each.identity.is_automatic]
-        if other := next((each for each in others if each.sources != own.sources), None):
+            return self._uncovered()
+        if difference := self._difference_between_hosts():
             return (
                 "all members execute the commands, so an edit can take answers back, and their code differs "
-                f"in {tracker.identity.difference(other.commands)}. Make that the same on all hosts"
+                f"in {difference}. Make that the same on all hosts"
             )
         return ""
+
+    def _difference_between_hosts(self) -> str:
+        """Name what this member's automatic build does not share with that of another member, if anything."""
+        own, identity = self._roster.own, self._roster.tracker.identity
+        others = [each for each in self._roster.reports.values() if each.identity.is_automatic]
+        others.sort(key=lambda each: each.files != own.files)  # An edit is not what keeps the hosts apart.
+        other = next((each for each in others if each.commands != own.commands), None)
+        return "" if other is None else identity.difference(other.commands)
+
+    def _uncovered(self) -> str:
+        """Return what the build in force leaves out because it goes by source files, and why; or ""."""
+        if not self._roster.tracker.latest.is_by_files:
+            return ""
+        text = (
+            "the build covers the source files, but not the settings, so changing one can take answers back"
+        )
+        if difference := self._difference_between_hosts():
+            return f"{text}. The hosts differ in {difference}: make that the same on all of them"
+        return text
 
     def _log_if_lasting(self, outage: str) -> None:
         if outage != self._outage:
@@ -138,7 +156,7 @@ class Readiness:
 
     def _own_refusal(self) -> str:
         roster = self._roster
-        return "" if roster.is_in_force else self.refusal(roster.tracker.own)
+        return "" if roster.is_in_force else self.refusal(roster.own.identity)
 
     def refusal(self, build: Build | None = None) -> str:
         """Return why a build, or that of any member, cannot come into force; otherwise ""."""
@@ -255,7 +273,7 @@ class Readiness:
             return ""  # That build is about to come into force.
         if any(each.lacks_snapshots for each in reports):
             return "the state cannot be handed over without a snapshot"
-        return "no majority of the voters has the same commands, settings and version of Python"
+        return "no majority of the voters has the same commands and settings, or the same source files"
 
     def status(self, adoption_obstacle: str) -> BuildStatus:
         roster, tracker = self._roster, self._roster.tracker
@@ -269,6 +287,7 @@ class Readiness:
             needed="" if awaited is None else awaited.build,
             outage=self.outage() if self._is_outage_lasting and not roster.is_in_force else "",
             unprotected=self._why_unprotected(adoption_obstacle),
+            uncovered=self._uncovered(),
             refused=self.refusal(),
             difference=tracker.difference(tracker.latest),
         )

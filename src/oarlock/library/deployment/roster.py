@@ -14,7 +14,7 @@ from oarlock.library.builds.rules import Condition, Report
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.versions.peer_table import REPEAT_SECONDS, VALID_SECONDS, PeerTable
 from oarlock.library.versions.rollout import Rollout
-from oarlock.machine.built_in.tenure import Tenure
+from oarlock.machine.built_in.tenure import AutomaticBuild, Tenure
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
 
@@ -48,6 +48,7 @@ class Roster:
 
     Attributes:
         leaving: The members that this one is about to stop or to remove.
+        reports: What the members have reported, `rules.by_files` if that is how their builds are told apart.
         servers: The members to which calls can be forwarded, possibly including this one.
         was_ready: Whether the member has been healthy. It then stays so during a switch, while calls wait.
         is_stuck: Whether the latest attempt to write a snapshot for another build has failed.
@@ -141,18 +142,29 @@ class Roster:
         self.tracker.is_manual = any(each is not None and not each.automatic for each in versions.values())
         if self._machine.may_lack_records and self._condition() is Condition.CURRENT:
             self._machine.note_caught_up()
-        self.reports = reports = {own_id: self._report()}
-        reports |= {member: each.report for member, each in column.current.items()}
+        report = self._report()
+        self.reports = reports = self._compared(
+            {own_id: report} | {member: each.report for member, each in column.current.items()}
+        )
         self.rehearsed_in = rules.latest_rehearsal(self.own, reports)
         wanted = rules.wanted_build(self.runtime.configuration, reports)
         reports[own_id] = replace(self.own, wants=wanted, rehearsed_in=self.rehearsed_in)
-        self.announcements = {own_id: self._announcement(self.own)} | column.current
-        is_split = rules.is_split(self.runtime.configuration, self.tracker.latest, reports)
-        self._split_since = min(self._split_since, self._clock()) if is_split else math.inf
+        report = replace(report, wants=wanted, rehearsed_in=self.rehearsed_in)
+        self.announcements = {own_id: self._announcement(report)} | column.current
         self.tracker.any_lacks_snapshots = any(each.lacks_snapshots for each in reports.values())
         self.servers = rules.best_servers(reports)
         column.describe = lambda peer: self.announcements[own_id]
         column.announce()
+
+    def _compared(self, reports: dict[NodeId, Report]) -> dict[NodeId, Report]:
+        """Return the reports with the checksums by which builds are told apart now, and time a split."""
+        configuration, latest = self.runtime.configuration, self.tracker.latest
+        compared = reports
+        if rules.goes_by_files(configuration, latest, reports, is_lasting=self.is_split_lasting):
+            compared = rules.by_files(reports)
+        is_split = rules.is_split(configuration, latest, compared if latest.is_by_files else reports)
+        self._split_since = min(self._split_since, self._clock()) if is_split else math.inf
+        return compared
 
     def _report(self) -> Report:
         runtime, tracker = self.runtime, self.tracker
@@ -179,6 +191,7 @@ class Roster:
             executed=self._last_executed() if tracker.own.is_automatic else 0,
             files=self._machine.code.sources,
             bytecode=self._machine.bytecode,
+            alias=tracker.own.alias if isinstance(tracker.own, AutomaticBuild) else 0,
         )
 
     def _last_executed(self) -> int:
@@ -197,7 +210,7 @@ class Roster:
 
     def _announcement(self, report: Report) -> Announcement:
         runtime, tracker = self.runtime, self.tracker
-        is_next = report.wants == tracker.own or tracker.is_in_force
+        is_next = report.wants == self.own.identity or tracker.is_in_force
         is_upgrading = tracker.is_rehearsing or (report.is_unmigrated and is_next and not report.failure)
         is_transferring = (
             runtime.fetching or self.is_capturing or (is_upgrading and report.condition is Condition.CURRENT)

@@ -15,7 +15,7 @@ from operator import attrgetter, itemgetter, methodcaller
 from re import Pattern
 from string import Template
 from types import BuiltinFunctionType, FunctionType, MappingProxyType, MemberDescriptorType, ModuleType
-from typing import Any, get_args, get_type_hints
+from typing import Any, NamedTuple, get_args, get_type_hints
 
 from oarlock.library.versions.code_identity import detail_of, dotted_names
 from oarlock.machine.adapter import MachineAdapter
@@ -47,10 +47,18 @@ _NAMED = (FunctionType, BuiltinFunctionType, type, Sentinel)
 _MISSING = object()
 
 
-def reached_by_commands(
-    adapter: MachineAdapter, named: Container[str]
-) -> tuple[list[str], list[str], list[str]]:
-    """Return sorted texts for the functions that commands may call, their plain values, and their classes.
+class Reached(NamedTuple):
+    """What commands may use. The texts are sorted."""
+
+    functions: list[FunctionType]
+    indirect: list[str]
+    """Describes those functions that the commands do not name."""
+    values: list[str]
+    classes: list[str]
+
+
+def reached_by_commands(adapter: MachineAdapter, named: Container[str]) -> Reached:
+    """Return the functions that commands may call, with their plain values and their classes.
 
     An object does not count as a whole, because one that holds a program's settings differs between hosts.
 
@@ -72,7 +80,8 @@ def reached_by_commands(
     for function in functions:
         with_constants = function in indirect and _is_likely_to_run(function, names)
         values += _values_read_by(function, with_constants=with_constants)
-    return sorted({*indirect.values()}), _texts_of(values, program), sorted({*_traits_of_classes(reach)})
+    traits = sorted({*_traits_of_classes(reach)})
+    return Reached(functions, sorted({*indirect.values()}), _texts_of(values, program), traits)
 
 
 def checksum_in_build(value: Any, program: Program) -> int | None:

@@ -7,7 +7,7 @@ proposer submits it again. So a build never gets a command that only another bui
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 import msgspec
 
@@ -19,6 +19,8 @@ BEGIN_TENURE_PREFIX = b"\x92" + msgspec.msgpack.encode(BEGIN_TENURE)
 """The first bytes of that command, by which it can be found without decoding every entry."""
 AUTOMATIC = "(automatic)"
 """The name of every build that a member derives from its class. Such builds differ in `Build.sources`."""
+BY_FILES = 0
+"""The first of `Tenure.commands`, if source files identify the automatic build of that tenure."""
 
 
 class Build(NamedTuple):
@@ -39,6 +41,30 @@ class Build(NamedTuple):
         """Whether two builds have one name, and are not known to have different source files."""
         name, sources = other
         return self.name == name and (self.sources == sources or not (self.sources and sources))
+
+    def is_known_as(self, other: tuple[str, int]) -> bool:
+        """Whether a name and a checksum stand for this build."""
+        return self.matches(other)
+
+
+class AutomaticBuild(Build):
+    """An automatic build, which has two checksums: of what decides the effect of commands, and of its files.
+
+    A tenure can name it by either. Members compare and exchange it as a `Build`, without the `alias`.
+
+    Attributes:
+        alias: The checksum that is not in `sources`, or 0 if that is unknown.
+    """
+
+    alias: int
+
+    def __new__(cls, name: str, sources: int, alias: int = 0) -> Self:
+        build = super().__new__(cls, name, sources)
+        build.alias = alias
+        return build
+
+    def is_known_as(self, other: tuple[str, int]) -> bool:
+        return self.matches(other) or (self.alias > 0 and other == (self.name, self.alias))
 
 
 class Tenure(msgspec.Struct, array_like=True, frozen=True):
@@ -62,9 +88,15 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
         """The `Call.tenure` of the commands that are valid in this tenure."""
         return self.number if self.build or self.is_paused else 0
 
+    @property
+    def is_by_files(self) -> bool:
+        """Whether an automatic build is in force that only its source files identify, and no setting."""
+        return self.build == AUTOMATIC and self.commands[:1] == (BY_FILES,)
+
     def allows(self, build: Build) -> bool:
         """Whether a member with this build may execute the commands of this tenure."""
-        return self.names(build) or not self.number or (build.is_automatic and not self.build)
+        is_open = not self.number or (build.is_automatic and not self.build)
+        return is_open or build.is_known_as((self.build, self.sources))
 
     def names(self, build: Build) -> bool:
         """Whether this is the tenure of a build, rather than one that only tolerates it."""

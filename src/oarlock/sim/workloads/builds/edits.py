@@ -2,7 +2,7 @@
 
 If no majority shares an automatic build, all members execute, and only equal logic keeps their answers right.
 So a run either has edits that change the fee, of which the hosts have at most two at a time, or any mixture
-of harmless edits. One of those gives each host a build of its own.
+of harmless edits. In either kind, a value that differs between hosts can give each one a build of its own.
 
 In some runs, all hosts lose power at once, and return with an edit.
 """
@@ -20,11 +20,11 @@ from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.world import World
 from oarlock.sim.workloads.builds.members import BuildMember
 from oarlock.sim.workloads.builds.records import Records
-from oarlock.sim.workloads.builds.tills import HARMLESS, TILLS
+from oarlock.sim.workloads.builds.tills import HARMLESS, ON_HOSTS, TILLS
 from oarlock.sim.workloads.builds.workload import BuildsWorkload
 from oarlock.sim.workloads.workload import Client
 
-_HARMLESS_SHARE = 0.3
+_HARMLESS_SHARE = _ON_HOSTS_SHARE = 0.3
 _BLACKOUT_SHARE = 0.5
 
 
@@ -36,19 +36,22 @@ class EditsWorkload(BuildsWorkload):
     """
 
     def __init__(self, builds: list[str] | None = None) -> None:
-        super().__init__(TILLS | HARMLESS)
+        super().__init__(TILLS | HARMLESS | ON_HOSTS)
         self._wanted = builds
-        self._is_harmless = False
         self._records = defaultdict[str, Records](Records)
         self.deployer.blackout_share = _BLACKOUT_SHARE
+        self._migrates = True
 
     @contextmanager
     def environment(self, world: World, directory: Path) -> Iterator[None]:
         random = world.stream("edits")
         harmless = random.sample([*HARMLESS], len(HARMLESS))
-        builds = self._wanted or (harmless if random.random() < _HARMLESS_SHARE else [*TILLS])
-        self._is_harmless = HARMLESS.keys() >= {*builds}
-        self.deployer.builds, self.deployer.two_at_most = builds, not self._is_harmless
+        is_harmless, differs_by_host = random.random() < _HARMLESS_SHARE, random.random() < _ON_HOSTS_SHARE
+        edits = random.sample([*ON_HOSTS], len(ON_HOSTS)) if differs_by_host else [*TILLS]
+        builds = self._wanted or (harmless if is_harmless else edits)
+        is_harmless = HARMLESS.keys() >= {*builds}
+        self._migrates = not is_harmless and TILLS.keys() >= {*builds}
+        self.deployer.builds, self.deployer.two_at_most = builds, not is_harmless
         yield
 
     def name_of(self, build: str, adapter: MachineAdapter) -> str:
@@ -62,22 +65,24 @@ class EditsWorkload(BuildsWorkload):
         super().member_started(member)
 
     def corrected(self, build: str) -> str:
-        return build if self._is_harmless else super().corrected(build)
+        return super().corrected(build) if self._migrates else build
 
     def are_alike(self, one: str, other: str) -> bool:
         return self.tills[one].FEE == self.tills[other].FEE
 
     def applied(self, process: BuildMember) -> None:
         self._records[process.host].note_applied(process.applied_index)
-        if process.tracker.tenure.number > self.tenures and not process.tracker.tenure.build:
+        if (tenure := process.tracker.tenure).number > self.tenures and not tenure.build:
             self.build_counts["tenures in which all execute"] += 1
+        elif tenure.number > self.tenures and tenure.is_by_files:
+            self.build_counts["tenures by source files"] += 1
         super().applied(process)
 
     async def final(self, client: Client) -> None:
-        if self._is_harmless:
-            await self.read_everywhere(client)
-        else:
+        if self._migrates:
             await super().final(client)
+        else:
+            await self.read_everywhere(client)
         client.drained = lambda: 2  # The loss of a host gets a time limit of its own.
         await self._lose_a_host(client)
 

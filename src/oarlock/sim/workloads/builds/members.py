@@ -15,7 +15,7 @@ from oarlock.library.access import QueryCall
 from oarlock.library.versions.logged_calls import call_in
 from oarlock.machine import Command, InThread, Machine, StateMachine, TakesLong
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.built_in.tenure import Build, runs_application
+from oarlock.machine.built_in.tenure import AutomaticBuild, Build, runs_application
 from oarlock.machine.declare import kind_of
 from oarlock.machine.values.calls import decode_call, encode_call, spec_of
 from oarlock.runtime.runtime import Runtime
@@ -160,7 +160,10 @@ class BuildMembers(ABC):
     def make_machine(self, directory: Path) -> Machine:
         build = self.deployer.build_for(host := running_host())
         self.processes[host] = self.make_process(self._builds[build](), build)
-        self.deployer.identities[self.processes[host].tracker.own] = build
+        own = self.processes[host].tracker.own
+        self.deployer.identities[own] = build
+        if isinstance(own, AutomaticBuild):
+            self.deployer.identities[Build(own.name, own.alias)] = build
         return self.processes[host]
 
     def make_process(self, machine: StateMachine, build: str) -> BuildMember:

@@ -107,6 +107,12 @@ class LoggingTill(Till):
         return super().pay(payment)
 
 
+class DearLoggingTill(LoggingTill):
+    """Only its source files tell that this edit is more than another host."""
+
+    FEE = 10**3
+
+
 class CheckingTill(Till):
     """A harmless edit, which is the same on all hosts."""
 
@@ -136,9 +142,16 @@ HARMLESS: dict[str, type[Till]] = {
     "checking": CheckingTill,
 }
 """Edits that change no answer, so that any mixture of them may execute."""
+ON_HOSTS: dict[str, type[Till]] = {
+    "logging": LoggingTill,
+    "logging/dear": DearLoggingTill,
+    "first": Till,
+    "second": SecondTill,
+}
+"""Edits of the fee, with and without a value that differs between hosts."""
 
 # A member computes no checksums of Oarlock's own code, so it would not notice that an edit changes the fee.
-for _code in (*TILLS.values(), *HARMLESS.values(), Till.pay, LoggingTill.pay, CheckingTill.pay):
+for _code in (*(TILLS | HARMLESS | ON_HOSTS).values(), Till.pay, LoggingTill.pay, CheckingTill.pay):
     _code.__module__ = "simulated_program"
 
 
