@@ -11,7 +11,8 @@ client imports none at all. The modules beside them are what several packages sh
 
 - **Calls.** `methods` looks up commands and queries, `results` encodes a query's result, and `exactly_once`
   has the rules for repeating a command. `durations` reads timeouts, and `connections` explains them.
-  `outcomes` names how a call has ended, and `tracing` makes it a span of OpenTelemetry.
+  `context` follows a query's context variables, `outcomes` names how a call has ended, and `tracing` makes
+  it a span of OpenTelemetry.
 - **Notifications.** `changes` reports a change of the state, `events` one of the cluster, and
   `applied_commands` each command. `long_polls` describes the wait for another result of a query.
 - **The cluster.** `identity` derives the initial IDs, and `membership` describes and changes the members.

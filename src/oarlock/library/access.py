@@ -20,6 +20,7 @@ import msgspec
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.library.applied_commands import CommandBatch
 from oarlock.library.changes import StateChange
+from oarlock.library.context.caller import CallerVariables, WatchContext
 from oarlock.machine.built_in.extensions import Extensions
 from oarlock.machine.commands import BoundCommand
 from oarlock.machine.values.calls import MethodSignature
@@ -148,6 +149,7 @@ class Access(ABC):
     def __init__(self) -> None:
         self.submitted: dict[str, dict[object, KnownCommand]] = {}
         """The commands that `Requests.submit` has looked up, by its prefix and the given method."""
+        self.variables = CallerVariables()
 
     @abstractmethod
     async def start(self) -> None:
@@ -178,8 +180,14 @@ class Access(ABC):
         """Read the state linearizably, or with bounded staleness."""
 
     @abstractmethod
-    async def wait(self, call: bytes, known: bytes, rationed: bool, timeout: float) -> bytes | None:
-        """Wait until the result of an encoded query changes: see `Waits.wait`."""
+    async def wait(
+        self, call: bytes, known: bytes, rationed: bool, timeout: float, caller: WatchContext | None = None
+    ) -> bytes | None:
+        """Wait until the result of an encoded query changes: see `Waits.wait`.
+
+        Args:
+            caller: Has the context variables for a query of the application.
+        """
 
     @abstractmethod
     def peek(self, question: QueryCall, timeout: float) -> Any:

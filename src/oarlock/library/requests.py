@@ -199,7 +199,8 @@ class Requests[M: StateMachine | Machine]:
             Busy: Too many queries are waiting.
             Stopped: This member has stopped.
             UsageError: This is not a query of the state machine, or an argument or the result does not match
-                its annotation.
+                its annotation. Or it would run in another process, and reads a context variable that the
+                caller has set.
         """
         question = QueryCall(*locate(self.machine, self._prefix, query), args, kwargs)
         if tracing.API in modules and tracing.is_on():
@@ -258,7 +259,8 @@ class Requests[M: StateMachine | Machine]:
                 show(left)
         """
         machine, prefix, method = locate(self.machine, self._prefix, query)
-        return QueryWatch(self._access, encode_query(machine, method, args, kwargs, prefix=prefix))
+        call = encode_query(machine, method, args, kwargs, prefix=prefix)
+        return QueryWatch(self._access, call, self._access.variables.for_watch(machine, method))
 
     def lock(self, name: str, *, ttl: Duration = 30.0, timeout: Duration | None = None) -> ReplicaLock:
         """Return a distributed lock. Use it with `async with`, or pass a job to its `run` method.

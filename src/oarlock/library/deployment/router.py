@@ -111,6 +111,10 @@ class Router:
         return max(self._machine.applied_index, self._seen.index)
 
     @property
+    def is_in_force(self) -> bool:
+        return self._roster.is_in_force
+
+    @property
     def is_local(self) -> bool:
         machine = self._machine
         if machine.applied_index < self._seen.view.index:

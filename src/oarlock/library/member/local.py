@@ -41,6 +41,7 @@ from oarlock.library.backup_file import INCOMPLETE, BackupFile, back_up, check_t
 from oarlock.library.changes import StateChange
 from oarlock.library.connections import setup_problem
 from oarlock.library.consistency.watchdog import Watchdog
+from oarlock.library.context.caller import WatchContext
 from oarlock.library.in_thread import in_thread
 from oarlock.library.member.admin_requests import member_requests
 from oarlock.library.member.assembly import Assembly
@@ -308,9 +309,11 @@ class LocalAccess(MemberAccess):
         self.running()
         return self.frontend.query(question, timeout, max_staleness, run)
 
-    async def wait(self, call: bytes, known: bytes, rationed: bool, timeout: float) -> bytes | None:
+    async def wait(
+        self, call: bytes, known: bytes, rationed: bool, timeout: float, caller: WatchContext | None = None
+    ) -> bytes | None:
         self.running()
-        return await self.frontend.wait(call, known, rationed, timeout)
+        return await self.frontend.wait(call, known, rationed, timeout, caller=caller)
 
     def peek(self, question: QueryCall, timeout: float) -> Any:
         self.working()

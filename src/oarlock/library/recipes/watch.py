@@ -16,6 +16,7 @@ from oarlock.errors import Busy, OutcomeUnknown, RequestError, RequestTimeout
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.relay import is_inline
 from oarlock.library.access import Access
+from oarlock.library.context.caller import WatchContext
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.long_polls import digest
 from oarlock.machine.encoding.pydantic_models import encode_value
@@ -41,9 +42,10 @@ class QueryWatch[R]:
     not queued: a slow reader skips to the latest one. Between iterations, a watch uses no resources.
     """
 
-    def __init__(self, access: Access, call: bytes) -> None:
+    def __init__(self, access: Access, call: bytes, caller: WatchContext | None) -> None:
         self._access = access
         self._call = call
+        self._caller = caller
         self._decode = access.methods.decoder(decode_call(call).name)
         self._encoded: bytes | None = None
 
@@ -56,6 +58,7 @@ class QueryWatch[R]:
         Raises:
             Busy: Too many callers are waiting. The message names the limit.
             Stopped: The replica or the client has stopped.
+            UsageError: The query would lose a context variable: see `Replica.query`.
             Exception: Any exception that the query raises. The next iteration runs the query again.
         """
         access, call = self._access, self._call
@@ -63,7 +66,7 @@ class QueryWatch[R]:
             before = self._encoded
             try:
                 encoded = await access.wait(
-                    call, b"" if before is None else digest(before), False, WAIT_SECONDS
+                    call, b"" if before is None else digest(before), False, WAIT_SECONDS, self._caller
                 )
             except OUTAGE as error:
                 if isinstance(error, Busy) and error._lasting:
@@ -97,7 +100,7 @@ class QueryWatch[R]:
         deadline = math.inf if timeout is None else clock() + in_seconds(timeout)
         while True:
             left = max(deadline - clock(), 0.001)
-            encoded = await self._access.wait(self._call, known, claim, min(left, WAIT_SECONDS))
+            encoded = await self._access.wait(self._call, known, claim, min(left, WAIT_SECONDS), self._caller)
             if encoded is not None:
                 result: R = self._decode(encoded)
                 if result != value:

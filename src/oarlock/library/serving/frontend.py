@@ -8,9 +8,10 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, cast
 
-from oarlock.errors import Busy, RequestError, RequestTimeout, Stopped
+from oarlock.errors import Busy, RequestError, RequestTimeout, Stopped, UsageError, with_code
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import QueryCall
+from oarlock.library.context.caller import FORWARDED, CallerVariables, WatchContext
 from oarlock.library.exactly_once import retrying
 from oarlock.library.remote.interface import interface_checksum
 from oarlock.library.serving.admission import Admission
@@ -64,6 +65,7 @@ class Frontend:
         self.admission = Admission(self.reads, self.proposer, self.disk_limit, rollout, peers, self.meter)
         self.submit = self.admission.submit
         self._loop = asyncio.get_running_loop()
+        self._variables = CallerVariables()
         self._prepared = self.reads.prepared
         # A member that stands by cannot log the level, and forwards its commands, so it does not wait for it.
         runtime.startup.require(
@@ -194,17 +196,43 @@ class Frontend:
         call = encode_query(
             question.machine, question.method, question.args, question.kwargs, prefix=question.prefix
         )
+        _check_forwarding(router, partial(self._variables.check, question.machine, question.method))
         decode = self.reads.methods.decoder(decode_call(call).name)
         return decode(await router.forward_query(call, max_staleness, timeout))
 
     def wait(
-        self, call: bytes, known: bytes, rationed: bool, timeout: float, writable: asyncio.Event | None = None
+        self,
+        call: bytes,
+        known: bytes,
+        rationed: bool,
+        timeout: float,
+        writable: asyncio.Event | None = None,
+        caller: WatchContext | None = None,
     ) -> Awaitable[bytes | None]:
         """Wait until the result of an encoded query changes: see `Waits.wait`."""
+        context = None if caller is None else caller.own()
+        shares = context is None
         if (router := self.reads.router) is None:
-            return self.waits.wait(call, known, rationed, timeout, writable)
-        here = partial(self.waits.wait, call, known, rationed, writable=writable)
-        return router.read(here, partial(router.forward_wait, call, known, rationed), timeout)
+            waiting = self.waits.wait(call, known, rationed, timeout, writable, shares)
+        else:
+            here = partial(self.waits.wait, call, known, rationed, writable=writable, shares=shares)
+            waiting = router.read(
+                here, partial(self._forward_wait, router, call, known, rationed, caller), timeout
+            )
+        return waiting if context is None else self._loop.create_task(waiting, context=context)
+
+    def _forward_wait(
+        self,
+        router: Routing,
+        call: bytes,
+        known: bytes,
+        rationed: bool,
+        caller: WatchContext | None,
+        timeout: float,
+    ) -> Awaitable[bytes | None]:
+        if caller is not None:
+            _check_forwarding(router, caller.check)
+        return router.forward_wait(call, known, rationed, timeout)
 
     async def send(self, call: Call, data: bytes, timeout: float, patience: float = 0.0) -> bytes:
         """Validate and replicate a command, given decoded and encoded, and return the encoded result."""
@@ -215,3 +243,13 @@ class Frontend:
 
 def _is_for_other_build(error: Exception) -> bool:
     return isinstance(error, Busy) and error.code == "other_build"
+
+
+def _check_forwarding(router: Routing, check: Callable[[str], None]) -> None:
+    """Refuse to forward a query that would lose a context variable, or have it wait for this member."""
+    try:
+        check(FORWARDED)
+    except UsageError:
+        if not router.is_in_force:
+            raise
+        raise with_code(Busy("this member is catching up with its build"), "other_build") from None

@@ -56,6 +56,10 @@ class Routing(Protocol):
         """The highest log index that a caller of this member may have seen."""
 
     @property
+    def is_in_force(self) -> bool:
+        """Whether this member's build is in force, so that it only forwards reads until it has caught up."""
+
+    @property
     def is_local(self) -> bool:
         """Whether reads use this member's state, which has to include what forwarded calls have seen."""
 

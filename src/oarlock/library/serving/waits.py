@@ -3,7 +3,7 @@
 A caller passes a query and a digest of the last result that it has seen. The member re-evaluates the query
 after each batch of commands that can affect the result (`oarlock.machine.topics`). The query is also
 re-evaluated when a relevant deadline passes, such as the expiry of a key. Callers with the same query share
-one evaluation. Waiting writes nothing to the log.
+one evaluation, unless it reads their context variables. Waiting writes nothing to the log.
 
 To claim an item, a queue worker has to submit a `get` command. The worker is therefore woken as soon as a
 `put` is proposed, so that its `get` is replicated together with the `put`
@@ -19,6 +19,7 @@ import asyncio
 import math
 from collections.abc import Hashable, Iterable, Sequence
 from contextlib import suppress
+from contextvars import Context, copy_context
 from functools import partial
 from itertools import islice
 from operator import attrgetter
@@ -86,13 +87,23 @@ class _Group:
     """The callers that wait on the same query, oldest first, each with the digest of its last result."""
 
     __slots__ = (
-        *("has_items", "lists", "outdated", "prefix", "query", "queue", "rationed", "reading", "retry"),
-        *("topics", "valid_until", "waiters", "woken"),
+        *("context", "has_items", "key", "lists", "outdated", "prefix", "query", "queue", "rationed"),
+        *("reading", "retry", "topics", "valid_until", "waiters", "woken"),
     )
 
     def __init__(
-        self, query: PreparedQuery, prefix: str, topics: Sequence[Hashable | None], queue: str, rationed: bool
+        self,
+        key: Hashable,
+        query: PreparedQuery,
+        prefix: str,
+        topics: Sequence[Hashable | None],
+        queue: str,
+        rationed: bool,
+        context: Context,
     ) -> None:
+        self.key = key
+        self.context = context
+        """Where the query runs. A callback has the context of whoever has caused the change."""
         self.query = query
         self.prefix = prefix
         self.topics = topics
@@ -112,10 +123,6 @@ class _Group:
         self.has_items: bool | None = None
         """Whether its queue had available items at the latest evaluation. None: it may have changed since."""
 
-    @property
-    def key(self) -> tuple[bytes, bool, int | None]:
-        return self.query.call, self.rationed, self.query.bytes_max
-
 
 class Waits:
     """The callers that wait on one member. Also proposes the log entries that expire keys and leases.
@@ -130,6 +137,7 @@ class Waits:
         self.queries = Queries(reads)
         self._machine = reads.machine
         self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
         self._machines = reads.methods.machines
         self._named = {
             prefix: find
@@ -148,7 +156,7 @@ class Waits:
             if is_claim(self._machines.get(prefix), command.spec.name):
                 self._claims[name] = prefix
         self.workers: dict[str, _Group] = {}
-        self._groups: dict[tuple[bytes, bool, int | None], _Group] = {}
+        self._groups: dict[Hashable, _Group] = {}
         self._index: dict[str, dict[Hashable | None, dict[_Group, None]]] = {}
         """The groups of waiting callers, indexed by the queried state machine and then by key."""
         self._queue_lists = QueueLists(self._observe_queue, self._release_queue)
@@ -183,6 +191,7 @@ class Waits:
         rationed: bool,
         timeout: float,
         writable: asyncio.Event | None = None,
+        shares: bool = True,
     ) -> bytes | None:
         """Return the encoded result of a query once it differs from a known result, or None at the timeout.
 
@@ -193,6 +202,7 @@ class Waits:
                 The number may include an item that is not committed yet.
             timeout: The timeout in seconds: see `EARLY`.
             writable: For a caller in another process: is set while it can receive a result.
+            shares: Whether other callers may get the same result. If not, the query keeps this context.
         """
         if call.startswith(READY_QUEUES):
             return await self._wait_for_queues(decode_queues_wait(call), bool(known), timeout, writable)
@@ -217,7 +227,7 @@ class Waits:
         if result is not None and digest(result) != known:
             return result
         self._check_room(1)
-        group = self._group(query, rationed)
+        group = self._group(query, rationed, shares)
         self._set_validity(group, min(group.valid_until, clock.valid_until))  # others may be due already
         # The group runs a slow query. And a command may have run while a long result was encoded.
         if result is None or self._machine.changed_at != read_at:
@@ -309,18 +319,21 @@ class Waits:
 
     # ---- Groups
 
-    def _group(self, query: PreparedQuery, rationed: bool) -> _Group:
+    def _group(self, query: PreparedQuery, rationed: bool, shares: bool = True) -> _Group:
         """Return the group of a query, and create it if there is none."""
-        if (group := self._groups.get((query.call, rationed, query.bytes_max))) is not None:
+        key = (query.call, rationed, query.bytes_max) if shares else object()
+        if (group := self._groups.get(key)) is not None:
             return group
         scope = self._scope(query.prefix, query.name)
         topics = None if scope is None else scope(self._machines[query.prefix], query.arguments)
         group = _Group(
+            key,
             query,
             "" if scope is None else query.prefix,
             topics or [None],
             self._queue(query.prefix, query.arguments),
             rationed,
+            self._context if shares else copy_context(),
         )
         self._groups[group.key] = group
         for topic in group.topics:
@@ -425,14 +438,14 @@ class Waits:
             group.outdated, group.valid_until = True, math.inf
             return
         try:
-            result = self._draft(group.query, clock := QueryClock(self._machine.time))
+            result = group.context.run(self._draft, group.query, clock := QueryClock(self._machine.time))
         except Exception as error:
             group.valid_until = math.inf
             self._fail([group], error)
             return
         self._set_validity(group, clock.valid_until)
         if not isinstance(result, bytes):
-            group.reading = self._loop.create_task(self._evaluate_large(group))
+            group.reading = self._loop.create_task(self._evaluate_large(group), context=group.context.copy())
             return
         limit = _available(result) if group.rationed else None
         group.has_items = limit != 0

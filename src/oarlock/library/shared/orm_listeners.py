@@ -2,8 +2,7 @@
 
 The member's process only imports the module of the class, so a listener that the web application registers
 never sees the rows of a command. A library's listeners do not count, nor do those that may be meant for
-another database. SQLAlchemy has no public list of listeners, so this reads its registry, and finds none if
-that changes.
+another database.
 """
 
 from __future__ import annotations
@@ -20,6 +19,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.library.context.listeners import is_from, listeners_on, registry, unwrapped
 from oarlock.library.type_reference import module_of
 from oarlock.machine.analysis.contents import file_of, is_installed, package_of
 from oarlock.machine.direct_calls import original_function
@@ -65,7 +65,7 @@ class MemberListeners:
     def _update(self, store: Store, version: int) -> None:
         is_configured = not any(each._new_mappers for each in _model_registries())
         if (
-            state := (len(_registry()), len(_mappers()), is_configured, version, store.is_provisional)
+            state := (len(registry()), len(_mappers()), is_configured, version, store.is_provisional)
         ) == self._described:
             return
         tables = set()
@@ -92,7 +92,7 @@ class ListenerCheck:
         # During a deployment, the member of the previous code cannot have a new listener.
         if member is None or (member.build, member.code) != self._program:
             return
-        if (state := (member, len(_registry()))) == self._compared:
+        if (state := (member, len(registry()))) == self._compared:
             return
         try:
             missing = {each for each in self._own_listeners(member.tables) if each[1] not in member.names}
@@ -154,17 +154,16 @@ def _listeners_of(mapper: Any) -> Iterator[tuple[str, Any]]:
     ]
     for target, events in targets:
         for event in events:
-            for function in map(_unwrapped, [*getattr(target.dispatch, event)]):
+            for function in map(_function_of, [*getattr(target.dispatch, event)]):
                 if _is_named(function):
                     yield event, function
 
 
 def _registered(events: set[str]) -> Iterator[tuple[str, Any]]:
     """Yield the event and the function of this process's listeners on any target."""
-    for key, collections in _registry().copy().items():
-        for reference in collections.copy().values() if key[1] in events else ():
-            if _is_named(function := _unwrapped(reference())):
-                yield key[1], function
+    for event, listener in listeners_on(events):
+        if _is_named(function := _function_of(listener)):
+            yield event, function
 
 
 def _code_of(function: Any) -> Iterator[CodeType]:
@@ -178,10 +177,6 @@ def _code_of(function: Any) -> Iterator[CodeType]:
 
 def _names_in(function: Any) -> set[str]:
     return {name for code in _code_of(function) for name in (*code.co_names, *code.co_freevars)}
-
-
-def _registry() -> dict[Any, Any]:
-    return getattr(sys.modules.get("sqlalchemy.event.registry"), "_key_to_collection", {})
 
 
 def _model_registries() -> list[Any]:
@@ -202,18 +197,9 @@ def _name_of(function: Any, event: str) -> str:
 
 def _is_named(function: Any) -> bool:
     has_name = isinstance(getattr(function, "__module__", None), str) and hasattr(function, "__qualname__")
-    return has_name and not _is_from(function, "sqlalchemy", "oarlock")
+    return has_name and not is_from(function, "sqlalchemy", "oarlock")
 
 
-def _unwrapped(listener: Any) -> Any:
-    """Return the program's function, which SQLAlchemy's wrappers have in their variable `fn`."""
-    while _is_from(listener, "sqlalchemy") and getattr(listener, "__closure__", None):
-        cells = dict(zip(listener.__code__.co_freevars, listener.__closure__, strict=True))
-        if "fn" not in cells:
-            break
-        listener = cells["fn"].cell_contents
+def _function_of(listener: Any) -> Any:
+    listener = unwrapped(listener)
     return listener.func if isinstance(listener, partial) else listener
-
-
-def _is_from(function: Any, *packages: str) -> bool:
-    return str(getattr(function, "__module__", "")).partition(".")[0] in packages

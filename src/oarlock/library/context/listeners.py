@@ -1,0 +1,36 @@
+"""Finds the listeners that this process has registered with SQLAlchemy.
+
+SQLAlchemy has no public list of listeners, so this reads its registry, and finds none if that changes.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Container, Iterator
+from typing import Any
+
+
+def registry() -> dict[Any, Any]:
+    """Return SQLAlchemy's table of all listeners, to which other threads may add."""
+    return getattr(sys.modules.get("sqlalchemy.event.registry"), "_key_to_collection", {})
+
+
+def listeners_on(events: Container[str]) -> Iterator[tuple[str, Any]]:
+    """Yield the event and the callable of each listener on any target."""
+    for key, collections in registry().copy().items():
+        for reference in collections.copy().values() if key[1] in events else ():
+            yield key[1], unwrapped(reference())
+
+
+def unwrapped(listener: Any) -> Any:
+    """Return the program's callable, which SQLAlchemy's wrappers have in their variable `fn`."""
+    while is_from(listener, "sqlalchemy") and getattr(listener, "__closure__", None):
+        cells = dict(zip(listener.__code__.co_freevars, listener.__closure__, strict=True))
+        if "fn" not in cells:
+            break
+        listener = cells["fn"].cell_contents
+    return listener
+
+
+def is_from(function: Any, *packages: str) -> bool:
+    return str(getattr(function, "__module__", "")).partition(".")[0] in packages

@@ -1,0 +1,5 @@
+"""A variable that a query can import."""
+
+from contextvars import ContextVar
+
+REGION: ContextVar[str] = ContextVar("region", default="")

@@ -1,0 +1,211 @@
+"""Each way to read gives a query its caller's context variables, or refuses it."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
+from contextvars import ContextVar
+from typing import Any
+
+import pytest
+from sqlalchemy import event, select
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker, with_loader_criteria
+
+import oarlock
+import oarlock.sync
+from oarlock.server.processes import HOST, PortReservation
+from oarlock.sqlalchemy import engine
+from tests.library.remote.office import Members
+from tests.polling import PATIENCE
+from tests.setups.marks import plain_only
+from tests.setups.setup import Setup
+
+pytestmark = pytest.mark.setups(sqlite=True)
+
+TENANT: ContextVar[str | None] = ContextVar("tenant", default=None)
+REFUSAL = r"invoices was not run, .* context variable 'tenant'.* Pass the value as an argument"
+_LONG_COUNT = (
+    "with recursive n(i) as (select 1 union all select i + 1 from n limit 500000) select max(i) from n"
+)
+
+
+class Office(oarlock.StateMachine):
+    rows: list[tuple[str, str]]
+
+    def __init__(self) -> None:
+        self.rows = []
+
+    @oarlock.command
+    def add(self, who: str, number: str) -> None:
+        self.rows.append((who, number))
+
+    @oarlock.query
+    def invoices(self) -> list[str]:
+        return sorted(number for who, number in self.rows if TENANT.get() in (None, who))
+
+    @oarlock.query
+    def of(self, who: str) -> list[str]:
+        with TENANT.set(who):
+            return self.invoices()
+
+    @oarlock.query
+    def size(self) -> int:
+        return len(self.rows)
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Invoice(Base):
+    __tablename__ = "invoices"
+    number: Mapped[str] = mapped_column(primary_key=True)
+    tenant: Mapped[str]
+
+
+class OrmOffice(oarlock.SqliteMachine):
+    schema = "create table invoices (number varchar not null primary key, tenant varchar not null)"
+
+    @oarlock.command
+    def add(self, who: str, number: str) -> None:
+        self.db.execute("insert into invoices values (?, ?)", (number, who))
+
+    @oarlock.query
+    def invoices(self) -> list[str]:
+        with sessions(bind=engine(self)) as session:
+            return sorted(row.number for row in session.scalars(select(Invoice)))
+
+    @oarlock.query
+    def of(self, who: str) -> list[str]:
+        with TENANT.set(who):
+            return self.invoices()
+
+    @oarlock.query
+    def size(self) -> int:
+        return len(self.db.execute("select * from invoices").fetchall())
+
+    @oarlock.query
+    def slowly(self) -> tuple[list[str], str]:
+        self.db.execute(_LONG_COUNT).fetchall()
+        return self.invoices(), threading.current_thread().name
+
+
+sessions: sessionmaker[Session] = sessionmaker()
+
+
+@event.listens_for(sessions, "do_orm_execute")
+def only_this_tenant(state: Any) -> None:
+    if (who := TENANT.get()) is not None:
+        state.statement = state.statement.options(with_loader_criteria(Invoice, Invoice.tenant == who))
+
+
+@pytest.fixture
+def kind(setup: Setup) -> Any:
+    return OrmOffice if setup.sqlite else Office
+
+
+@pytest.fixture
+def blocking(kind: Any, tmp_path: Any) -> Iterator[Any]:
+    with closing(PortReservation()) as ports:
+        peers = {"a": f"http://{HOST}:{ports.take()}"}
+        options = {"name": "a", "data_dir": tmp_path / "a", "request_timeout": PATIENCE}
+        with oarlock.sync.Replica(kind(), initial_cluster=peers, **options) as replica:
+            yield replica
+
+
+async def fill(replica: Any, kind: Any) -> None:
+    for who in ("ann", "bob"):
+        await replica.submit(kind.add, who, f"{who}-1")
+
+
+def reads_of(caller: Any, query: Any, *arguments: Any) -> list[Callable[[], Awaitable[Any]]]:
+    return [
+        lambda: caller.query(query, *arguments),
+        lambda: caller.stale(3600).query(query, *arguments),
+        lambda: anext(caller.watch(query, *arguments)),
+        lambda: caller.watch(query, *arguments).wait_while([], PATIENCE),
+    ]
+
+
+async def test_a_read_has_the_variable_or_is_refused(members: Members, setup: Setup, kind: Any) -> None:
+    last = await members.start("abc", kind)
+    await fill(last, kind)
+    callers = [(each, each is not last or setup.has_local_state) for each in members.running.values()]
+    for caller, is_local in [*callers, (members.connect("c", kind), False)]:
+        # These results fill a client's cache. No tenant is the default, which every process has.
+        with TENANT.set(None):
+            assert [await read() for read in reads_of(caller, kind.invoices)] == [["ann-1", "bob-1"]] * 4
+        with TENANT.set("bob"):
+            for read in reads_of(caller, kind.invoices):
+                if is_local:
+                    assert await read() == ["bob-1"]
+                else:
+                    with pytest.raises(oarlock.UsageError, match=REFUSAL):
+                        await read()
+            assert [await read() for read in reads_of(caller, kind.of, "ann")] == [["ann-1"]] * 4
+            assert [await read() for read in reads_of(caller, kind.size)] == [2] * 4
+
+
+def test_a_blocking_read_has_the_variable_or_is_refused(blocking: Any, setup: Setup, kind: Any) -> None:
+    for who in ("ann", "bob"):
+        blocking.submit(kind.add, who, f"{who}-1")
+    with TENANT.set("bob"):
+        assert blocking.query(kind.of, "ann") == next(blocking.watch(kind.of, "ann")) == ["ann-1"]
+        watch = blocking.watch(kind.invoices)
+        for read in (lambda: blocking.query(kind.invoices), watch.__next__, lambda: watch.wait_while([], 9)):
+            if setup.has_local_state:
+                assert read() == ["bob-1"]
+            else:
+                with pytest.raises(oarlock.UsageError, match=REFUSAL):
+                    read()
+        if setup.has_local_state:
+            assert blocking.peek(kind.invoices) == ["bob-1"]
+
+
+@pytest.mark.not_with("shared", "standby")
+async def test_waiting_watches_keep_their_own_variables(members: Members, kind: Any) -> None:
+    replica = await members.start("a", kind)
+    watches = {}
+    for who in ("ann", "bob", None):
+        with TENANT.set(who):  # As in a handler that returns a streaming response, this ends first.
+            watches[who] = replica.watch(kind.invoices)
+    watches["remote"] = members.connect("a", kind).watch(kind.invoices)
+    assert [await anext(each) for each in watches.values()] == [[]] * 4
+    waiting = {who: asyncio.ensure_future(anext(each)) for who, each in watches.items()}
+    await members.until_waiting(4)
+    with TENANT.set("cy"):
+        await replica.submit(kind.add, "ann", "ann-1")
+    assert [await waiting[who] for who in ("ann", None, "remote")] == [["ann-1"]] * 3
+    await replica.submit(kind.add, "bob", "bob-1")
+    assert await waiting["bob"] == ["bob-1"]
+    await members.until_waiting(0)
+
+
+@plain_only
+async def test_watches_of_a_query_without_variables_share_one_evaluation(members: Members) -> None:
+    replica, waiting = await members.start("a", Office), []
+    for who in ("ann", "bob"):
+        with TENANT.set(who):
+            waiting.append(asyncio.ensure_future(replica.watch(Office.size).wait_while(0, PATIENCE)))
+    await members.until_waiting(2)
+    assert len(replica._access.frontend.waits._groups) == 1
+    await replica.submit(Office.add, "ann", "ann-1")
+    assert await asyncio.gather(*waiting) == [1, 1]
+
+
+@plain_only
+@pytest.mark.slow
+async def test_a_slow_query_has_the_variable_in_its_thread(members: Members) -> None:
+    replica = await members.start("a", OrmOffice)
+    await fill(replica, OrmOffice)
+    with TENANT.set("bob"):
+        watch = replica.watch(OrmOffice.slowly)
+        assert await replica.query(OrmOffice.slowly) == (["bob-1"], "oarlock-query")
+        assert await asyncio.to_thread(replica.peek, OrmOffice.slowly) == (["bob-1"], "oarlock-query")
+    assert await anext(watch) == (["bob-1"], "oarlock-query")
+    waiting = asyncio.ensure_future(anext(watch))
+    await members.until_waiting(1)
+    await replica.submit(OrmOffice.add, "bob", "bob-2")
+    assert await waiting == (["bob-1", "bob-2"], "oarlock-query")
