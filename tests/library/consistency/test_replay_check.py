@@ -75,6 +75,21 @@ class Desk(oarlock.StateMachine):
     def record(self) -> Receipt:
         return Receipt(self._stamp())
 
+    def _two(self) -> float:
+        return 2 if self._stamp() == "first" else 2.0  # as in an attribute that a snapshot has restored
+
+    @oarlock.command
+    def untyped_number(self) -> dict[str, Any]:
+        return {"total": self._two()}
+
+    @oarlock.command
+    def any_number(self) -> int | float:
+        return self._two()
+
+    @oarlock.command
+    def with_float(self) -> dict[str, str | float]:
+        return {"stamp": self._stamp(), "total": 2.0}
+
     @oarlock.command
     def fails_at_first(self) -> list[str]:
         if self._stamp() == "first":
@@ -160,7 +175,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Checke
 
 
 @pytest.mark.parametrize("after", [(), (SUM,)])
-@pytest.mark.parametrize("name", ["text", "untyped", "record", "fails_at_first", "fails_later"])
+@pytest.mark.parametrize("name", ["text", "untyped", "record", "with_float", "fails_at_first", "fails_later"])
 def test_another_result_is_refused_at_every_start(run, tmp_path: Path, name: str, after: tuple[str]) -> None:
     log = ENABLE, getattr(Desk, name), *after
     run(*log)
@@ -187,6 +202,12 @@ def test_a_difference_with_an_excuse_is_only_reported(run, name: str) -> None:
     log = ENABLE, getattr(Desk, name), SUM
     run(*log)
     assert "it is not deterministic" in run(*log).replay.problem
+
+
+@pytest.mark.parametrize("name", ["untyped_number", "any_number"])
+def test_an_equal_number_is_no_contradiction(run, name: str) -> None:
+    run(ENABLE, getattr(Desk, name))
+    assert run(ENABLE, getattr(Desk, name)).replay.is_acceptable
 
 
 def test_an_excuse_hides_no_later_contradiction(run) -> None:
