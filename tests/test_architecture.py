@@ -313,7 +313,7 @@ def test_pure_modules_never_iterate_over_a_set_expression(path: Path) -> None:
 def test_only_a_few_modules_read_bytecode() -> None:
     pattern = re.compile(r"^ *(import|from) (dis|opcode)\b|\.opname\b|\.co_code\b", re.MULTILINE)
     readers = {path.name for path in SOURCE.rglob("*.py") if pattern.search(path.read_text())}
-    assert readers == {"instructions.py", "uses.py", "writes.py", "code_identity.py"}
+    assert readers == {"instructions.py", "uses.py", "writes.py", "code_identity.py", "exception_table.py"}
 
 
 def test_http2_uses_asyncio_in_one_file_only() -> None:

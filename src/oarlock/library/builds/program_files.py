@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import ast
-import dis
 import sys
 from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from importlib.machinery import PathFinder
 from importlib.util import find_spec, resolve_name
 from pathlib import Path
-from types import CodeType, FunctionType
+from types import FunctionType
 from typing import NamedTuple
 from zlib import crc32
 
@@ -57,10 +56,8 @@ class ProgramFiles:
         """Return the files that some functions import while they run, and all that those import in turn."""
         left: list[_File] = []
         for each in functions:
-            codes = [*codes_in(each.__code__)]
-            if any(map(_has_import, codes)):
-                module = each.__globals__.get("__name__", "")
-                left += self._imported_in(_loaded(module), {code.co_name for code in codes})
+            names = {code.co_name for code in codes_in(each.__code__)}
+            left += self._imported_in(_loaded(each.__globals__.get("__name__", "")), names)
         found: set[_File] = set()
         while left:
             if (file := left.pop()) not in found:
@@ -96,10 +93,6 @@ def checksum_of_text(files: Iterable[str]) -> int:
         with suppress(OSError):  # The module may be in an archive.
             sums.append(crc32(Path(file).read_bytes().replace(b"\r\n", b"\n")))
     return code_of((), sums)
-
-
-def _has_import(code: CodeType) -> bool:
-    return dis.opmap["IMPORT_NAME"] in code.co_code[::2]
 
 
 def _loaded(module: str) -> _File:
