@@ -1,7 +1,8 @@
 """Runs with any release, and describes exceptions as that release's members and clients do.
 
 ``write`` prints a `Failure` for each of Oarlock's exception classes. ``read`` rebuilds those on its standard
-input, and prints what has become of them. ``member`` and ``client`` exchange large results over TCP.
+input, and prints what has become of them. ``write-content`` and ``read-content`` do that for exceptions
+with more than arguments. ``member`` and ``client`` exchange large results over TCP.
 """
 
 from __future__ import annotations
@@ -11,9 +12,11 @@ import importlib
 import re
 import sys
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
+import pydantic
 
 import oarlock
 from oarlock.batteries import Full
@@ -87,6 +90,25 @@ def read(encoded: bytes) -> dict[str, dict[str, str]]:
     }
 
 
+@dataclass(slots=True)
+class OverQuota(Exception):
+    used: int
+
+
+def with_content() -> list[Failure]:
+    errors = [OverQuota(3), FileNotFoundError(2, "gone", "a.txt"), ExceptionGroup("one", [KeyError("a")])]
+    try:
+        pydantic.TypeAdapter(int).validate_python("a")
+    except pydantic.ValidationError as error:
+        errors.append(error)
+    return [Failure.of(each) for each in errors]
+
+
+def read_content(encoded: bytes) -> list[str]:
+    errors = [each.exception() for each in msgspec.msgpack.decode(encoded, type=list[Failure])]
+    return [f"{type(each).__name__}: {each}" for each in errors]
+
+
 async def member(peer_url: str, url: str) -> None:
     async with oarlock.Replica(
         Archive(), name="a", initial_cluster=f"a={peer_url}", data_dir=None, serve=url
@@ -109,6 +131,10 @@ if __name__ == "__main__":
             sys.stdout.buffer.write(msgspec.msgpack.encode(samples()))
         case ["read"]:
             sys.stdout.buffer.write(msgspec.msgpack.encode(read(sys.stdin.buffer.read())))
+        case ["write-content"]:
+            sys.stdout.buffer.write(msgspec.msgpack.encode(with_content()))
+        case ["read-content"]:
+            sys.stdout.buffer.write(msgspec.msgpack.encode(read_content(sys.stdin.buffer.read())))
         case ["member", peer_url, url]:
             asyncio.run(member(peer_url, url))
         case ["client", url]:

@@ -68,6 +68,20 @@ def test_every_exception_keeps_its_class_in_both_directions(older: dict[str, str
     assert there["usual"] == msgspec.msgpack.decode(run(older, "read", given=written))["usual"]
 
 
+def test_exceptions_with_more_content_arrive_as_they_do_within_the_older_release(
+    older: dict[str, str],
+) -> None:
+    def read(writer: dict[str, str], reader: dict[str, str]) -> list[str]:
+        return msgspec.msgpack.decode(run(reader, "read-content", given=run(writer, "write-content")))
+
+    expected = read(older, older)
+    assert expected[2] == "CommandFailed: ExceptionGroup: one, [KeyError('a')]"
+    assert read(older, TODAY) == expected
+    *others, invalid = read(TODAY, older)
+    assert others == expected[:-1]
+    assert invalid.startswith("CommandFailed: ValidationError: 1 validation error")
+
+
 @pytest.mark.parametrize("older_side", ["client", "member"])
 def test_commands_that_are_refused_for_their_large_results_are_retried(
     older: dict[str, str], older_side: str

@@ -385,9 +385,8 @@ async def test_a_member_lingers_only_if_a_successor_can_start_meanwhile(
 
 
 def test_an_exception_that_cannot_be_sent_completely_is_still_reported() -> None:
-    group = ExceptionGroup("two", [ValueError("one"), KeyError("other")])
-    with pytest.raises(oarlock.CommandFailed, match=r"ExceptionGroup: two, .*one.*other"):
-        raise Failure.of(group).exception()
+    with pytest.raises(oarlock.CommandFailed, match="StopIteration: early"):
+        raise Failure.of(StopIteration("early")).exception()
     error = ValueError("wrong")
     error.value = Unprintable()  # type: ignore[attr-defined]
     with pytest.raises(ValueError, match="wrong"):

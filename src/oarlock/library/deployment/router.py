@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -71,6 +71,19 @@ class _Flight(msgspec.Struct):
 
     def is_abandoned(self) -> bool:
         return self.ticket.reply.is_abandoned()
+
+
+class _LinkUse(msgspec.Struct):
+    """Counts a caller of the link. Unlike `contextmanager`, this lets a frozen exception pass."""
+
+    link: PeerLink
+
+    def __enter__(self) -> PeerLink:
+        self.link.callers += 1
+        return self.link
+
+    def __exit__(self, *_: object) -> None:
+        self.link.callers -= 1
 
 
 class Router:
@@ -170,16 +183,11 @@ class Router:
         if self._is_closed:
             raise Stopped("the replica is stopping")
 
-    @contextmanager
-    def _using_link(self) -> Iterator[PeerLink]:
+    def _using_link(self) -> _LinkUse:
         self._check_open()
         link = self._link = self._link or PeerLink(self._roster, self._tunnels, self._seen, self.obstacle)
         self._seen.view.note(self._machine.applied_index)
-        link.callers += 1
-        try:
-            yield link
-        finally:
-            link.callers -= 1
+        return _LinkUse(link)
 
     # ---- Commands
 

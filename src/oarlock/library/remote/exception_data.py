@@ -1,8 +1,8 @@
 """Encodes the arguments and attributes of an exception exactly, although they have no annotations.
 
 A value is a MessagePack scalar, or an array of its kind and its parts. The kinds are those of this module's
-tables, and the enums, named tuples and dataclasses that the receiver finds by name. Decoding imports nothing,
-and calls no `__init__`.
+tables, and the enums, named tuples, dataclasses and exceptions that the receiver finds by name. Decoding
+imports nothing, and calls no `__init__`.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
+from oarlock.library.remote.exception_content import ITEMS, DataOrText, Items, content_of, rebuilt, stand_in
 from oarlock.library.type_reference import module_of
 from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.graph import attributes
@@ -30,6 +31,9 @@ from oarlock.machine.encoding.graph import attributes
 BYTES_MAX = 1 << 16
 """The size limit for the data of one exception."""
 _VALUES_MAX, _DEPTH_MAX = 10_000, 32
+_SHORT_VALUES, _SHORT_BYTES = 100, 300
+"""The limits for one value of an exception inside another, if not everything fits."""
+NOTES_MAX = 4
 _SCALARS = (type(None), bool, int, float, str, bytes)
 
 
@@ -89,9 +93,15 @@ def _is_named_tuple(cls: type) -> bool:
 
 
 class DataEncoder:
-    """Encodes the values of one exception, which share the limits."""
+    """Encodes the values of one exception, which share the limits.
 
-    def __init__(self) -> None:
+    Args:
+        as_text: Describes a value that is no data, if it belongs to an exception inside this one.
+        items_max: How many members each group keeps, or None for all. Large values then become text, too.
+    """
+
+    def __init__(self, as_text: Callable[[object], Any], items_max: int | None) -> None:
+        self._as_text, self._items_max = as_text, items_max
         self._bytes_left, self._values_left = BYTES_MAX, _VALUES_MAX
 
     def encode(self, value: object) -> bytes:
@@ -116,10 +126,42 @@ class DataEncoder:
             return value
         if (kind := _KINDS.get(cls.__name__)) is not None and kind.cls is cls:
             return [cls.__name__, *(self._tree(each, depth + 1) for each in kind.parts(value))]
+        if cls is DataOrText:
+            return self._tree_or_text(value.value, depth)
+        if issubclass(cls, BaseException):
+            return self._tree_of_exception(value, depth)
         if not is_record_or_enum(cls):
             raise TypeError("no data")
         content = _member_names(value) if isinstance(value, enum.Enum) else dict(attributes(value))
         return ["class", module_of(cls), cls.__qualname__, self._tree(content, depth + 1)]
+
+    def _tree_of_exception(self, error: BaseException, depth: int) -> list[Any]:
+        module, name, arguments, named = content_of(error, self._items_max)
+        notes = vars(error).get("__notes__")
+        parts = (
+            ["…" if type(each) is Items else DataOrText(each) for each in arguments],
+            {key: each if key == ITEMS else DataOrText(each) for key, each in named.items()},
+            [DataOrText(each) for each in notes[-NOTES_MAX:]] if type(notes) is list else [],
+        )
+        return ["exception", module, name, *(self._tree(each, depth + 1) for each in parts)]
+
+    def _tree_or_text(self, value: object, depth: int) -> Any:
+        is_short = self._items_max is not None
+        spared = max(self._values_left - _SHORT_VALUES, 0) if is_short else 0
+        self._values_left -= spared
+        try:
+            tree = self._tree(value, depth)
+            if len(msgspec.msgpack.encode(tree)) <= (_SHORT_BYTES if is_short else BYTES_MAX):
+                return tree
+        except Exception:
+            if self._values_left < 0 and not spared:
+                raise
+        finally:
+            self._values_left += spared
+        text = self._as_text(value)
+        text = text[:_SHORT_BYTES] if is_short and type(text) in (str, bytes) else text
+        self._values_left -= len(str(text)) // _SHORT_VALUES  # This bounds the time for all texts.
+        return text
 
 
 def _member_names(value: Any) -> list[str]:
@@ -152,10 +194,20 @@ def _value(tree: Any, find: Callable[[str, str], Any], depth: int) -> Any:
     if type(tree) is not list or depth > _DEPTH_MAX:
         raise ValueError("no data")
     parts = [_value(each, find, depth + 1) for each in tree[1:]]
+    if tree[0] == "exception":
+        return _exception(find, *parts)
     if tree[0] != "class":
         return _KINDS[tree[0]].build(*parts)
     module, name, content = parts
     return _instance(find(module, name), content)
+
+
+def _exception(find: Any, module: str, name: str, arguments: Any, named: Any, notes: Any) -> Exception:
+    if (error := rebuilt(module, name, find, lambda: (arguments, named))) is None:
+        error = stand_in(name, arguments)
+    if notes:
+        vars(error)["__notes__"] = [*map(str, notes)]
+    return error
 
 
 def _instance(cls: Any, content: Any) -> Any:

@@ -2,7 +2,7 @@
 
 The member sends the name of the exception's class, the arguments and the attributes. The client rebuilds the
 exception if its class is allowed, and otherwise raises `CommandFailed`. The client never imports a module to
-rebuild an exception, and never calls an `__init__` that is written in Python. Oarlock's own exceptions have
+rebuild an exception, and never calls a constructor that is written in Python. Oarlock's own exceptions have
 pinned names (`oarlock.library.remote.wire_names`), and are always allowed.
 
 Each argument and attribute is sent as a scalar or as text. If it is data, it is also sent exactly
@@ -13,30 +13,27 @@ from __future__ import annotations
 
 import builtins
 import sys
-import types
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Collection, Mapping
+from functools import cache, partial
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
 from oarlock import errors
-from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed, ResultTooLarge, with_code
-from oarlock.library.remote.exception_data import DataEncoder, decode_data, is_record_or_enum
-from oarlock.library.remote.wire_names import pinned_class, pinned_module
+from oarlock.errors import ChangeReason, CommandFailed, ResultTooLarge, with_code
+from oarlock.library.remote.exception_content import ITEMS, content_of, rebuilt, stand_in, validation_error
+from oarlock.library.remote.exception_content import FindClass as FindClass
+from oarlock.library.remote.exception_data import NOTES_MAX, DataEncoder, decode_data, is_record_or_enum
 from oarlock.library.type_reference import module_of
-from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.error_texts import FRAMES
 
 _TEXT_MAX = 10_000
 """The maximum length of a transmitted text, in characters. Longer texts are truncated."""
-_NOTES_MAX = 4
+_ITEMS_MAX = (None, 500, 150, 50, 15, 5, 1)
+"""How many members a group keeps, in each attempt to fit it into the limits for data."""
 _INTEGER_MAX = 1 << 63
 _SCALARS = (int, float, type(None), str, bytes)
-
-FindClass = Callable[[str, str], Any]
-"""Looks up a class by module name and qualified name, and returns it or None."""
 
 
 def any_imported(module: str, name: str) -> Any:
@@ -44,15 +41,29 @@ def any_imported(module: str, name: str) -> Any:
     found: Any = sys.modules.get(module)
     for part in name.split("."):
         found = getattr(found, part, None)
-    return found
+    return _defined_exception(module, name) if found is None else found
+
+
+def _defined_exception(module: str, name: str) -> type | None:
+    """Find the latest exception class that a function has defined with this name."""
+    kinds: list[type] = [Exception]
+    for kind in kinds:
+        kinds += [each for each in type.__subclasses__(kind) if _first_exception_base(each) is kind]
+    return next(
+        (each for each in kinds[::-1] if each.__qualname__ == name and module_of(each) == module), None
+    )
+
+
+def _first_exception_base(kind: type) -> type:
+    return next(each for each in kind.__bases__ if issubclass(each, Exception))
 
 
 def known_to(machines: Collection[object]) -> FindClass:
-    """Accept the classes in `builtins`, in `oarlock.errors`, and in the state machine's modules."""
+    """Accept the classes in `builtins`, `oarlock.errors` and the state machine's modules, and Pydantic's."""
     modules = {kind.__module__ for machine in machines for kind in type(machine).__mro__}
     scopes: list[Mapping[str, Any]] = [vars(kind) for machine in machines for kind in type(machine).__mro__]
     scopes += [vars(sys.modules[name]) for name in sorted(modules) if name in sys.modules]
-    candidates = [*vars(builtins).values(), *vars(errors).values()]
+    candidates = [*vars(builtins).values(), *vars(errors).values(), validation_error()]
     candidates += [value for scope in scopes for value in scope.values()]
     kinds = [each for each in candidates if issubclass(type(each), type)]  # `isinstance` wakes proxies.
 
@@ -66,9 +77,7 @@ def known_to(machines: Collection[object]) -> FindClass:
 
 
 def _is_accepted(kind: Any) -> bool:
-    if isinstance(kind, type) and issubclass(kind, Exception):
-        return not isinstance(kind.__new__, types.FunctionType)
-    return is_record_or_enum(kind)
+    return issubclass(kind, Exception) or is_record_or_enum(kind)
 
 
 class Failure(msgspec.Struct, frozen=True, tag="failure"):
@@ -100,22 +109,26 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
             base = with_code(errors.OarlockError(*error.args), error.code)
             return replace(cls.of(base), subclass=type(error).__name__)
         cause = error.__cause__ if isinstance(error, CommandFailed) else None
-        attributes = {name: value for name, value in vars(error).items() if not name.startswith("__")}
-        module = pinned_module(type(error))
-        if module and isinstance(error, errors.OarlockError):
-            attributes["code"] = error.code  # Even that of its class, so that the client ignores the text.
-        data = _data([*enumerate(error.args), *attributes.items()])
+
+        def as_text(value: object) -> Any:
+            return (
+                f"<{type(value).__name__}>" if is_brief and not isinstance(value, _SCALARS) else _plain(value)
+            )
+
+        for items_max in _ITEMS_MAX:
+            module, name, arguments, attributes = content_of(error, items_max)
+            data = _data([*enumerate(arguments), *attributes.items()], DataEncoder(as_text, items_max))
+            if ITEMS in data or ITEMS not in attributes:
+                break
 
         def plain(key: str | int, value: object) -> Any:
-            if is_brief and key not in data and not isinstance(value, _SCALARS):
-                return f"<{type(value).__name__}>"
-            return _plain(value)
+            return None if key == ITEMS else _plain(value) if key in data else as_text(value)
 
         return cls(
-            module or module_of(type(error)),
-            type(error).__qualname__,
-            [plain(*each) for each in enumerate(error.args)],
-            {name: plain(name, value) for name, value in attributes.items()},
+            module,
+            name,
+            [plain(*each) for each in enumerate(arguments)],
+            {key: plain(key, value) for key, value in attributes.items()},
             None if cause is None else cls.of(cause, is_brief=is_brief),
             data=data,
         )
@@ -127,56 +140,30 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
         cause = self.cause
         if cause is not None and error.__cause__ is not None:
             cause = cause.with_notes(error.__cause__, getattr(error, FRAMES, ""))
-        return replace(self, cause=cause, notes=[*filter(None, notes)][-_NOTES_MAX:] or msgspec.UNSET)
+        return replace(self, cause=cause, notes=[*filter(None, notes)][-NOTES_MAX:] or msgspec.UNSET)
 
     def exception(self, find: FindClass = any_imported) -> Exception:
         """Rebuild the exception, or return a `CommandFailed` if `find` does not accept its class."""
-
-        def build(kind: Any) -> Exception:
-            return self._with_data(find)._build(kind)
-
-        name = self.subclass or self.name
-        kind = pinned_class(self.module, name) or find(self.module, name)
-        error: Exception | None = None
-        accepted = isinstance(kind, type) and issubclass(kind, Exception)
-        if accepted and not issubclass(kind, StopIteration | StopAsyncIteration):  # they would end a loop
-            try:
-                error = build(kind)
-            except Exception:  # an argument has become text, such as the list in an `ExceptionGroup`
-                if was_interrupted(build, kind):
-                    raise
+        error = rebuilt(self.module, self.subclass or self.name, find, partial(self._exact_parts, find))
         if error is None:
-            error = CommandFailed(f"{self.name}: {', '.join(map(str, self.arguments))}")
+            error = stand_in(self.name, self.arguments)
         elif self.cause is not None:
             error.__cause__ = self.cause.exception(find)
         if self.notes:
             vars(error)["__notes__"] = [*self.notes]  # `add_note` fails if the class is frozen.
         return error
 
-    def _with_data(self, find: FindClass) -> Failure:
+    def _exact_parts(self, find: FindClass) -> tuple[list[Any], dict[str, Any]]:
+        find = cache(find) if self.data else find  # The members of a group have few classes.
+
         def exact(key: str | int, text: Any) -> Any:
             return decode_data(self.data[key], find, text) if key in self.data else text
 
-        return replace(
-            self,
-            arguments=[exact(*each) for each in enumerate(self.arguments)],
-            attributes={name: exact(name, each) for name, each in self.attributes.items()},
-        )
-
-    def _build(self, kind: Any) -> Exception:
-        error: Exception = kind.__new__(kind, *self.arguments)
-        if not isinstance(kind.__init__, types.FunctionType):
-            with suppress(TypeError):  # an argument has become text
-                kind.__init__(error, *self.arguments)
-        error.args = tuple(self.arguments)
-        vars(error).update((name, each) for name, each in self.attributes.items() if name[:2] != "__")
-        if isinstance(error, ChangeRefused):
-            error.reason = ChangeReason(error.reason)
-        return error
+        arguments = [exact(*each) for each in enumerate(self.arguments)]
+        return arguments, {name: exact(name, each) for name, each in self.attributes.items()}
 
 
-def _data(values: list[tuple[str | int, object]]) -> dict[str | int, bytes]:
-    encoder = DataEncoder()
+def _data(values: list[tuple[str | int, object]], encoder: DataEncoder) -> dict[str | int, bytes]:
     found = {key: encoder.encode(value) for key, value in values if not _is_sent_exactly(value)}
     return {key: each for key, each in found.items() if each}
 

@@ -119,17 +119,21 @@ class Causes:
         if failed.fault is Fault.WRONG_VERSION:
             return WrongVersion(failed.text)
         failure = command_failure(failed.text)
-        if originals := self._originals.get(failed):
-            failure.__cause__ = originals.popleft()
-        elif has_caller and failed.cause:
+        if has_caller and failed.cause:
             self._add_cause(failure, failed.cause, self.place_note(failed, term))
+        if originals := self._originals.get(failed):
+            original = originals.popleft()
+            # The leader's caller must not be able to catch what the caller on another member cannot.
+            if failure.__cause__ is None or _classes_in(failure.__cause__) == _classes_in(original):
+                failure.__cause__ = original
         return failure
 
     def _add_cause(self, failure: OarlockError, data: bytes, note: str) -> None:
         with suppress(Exception):
             failure.__cause__ = cause = self.decode(data)
             if cause is not None and note:
-                cause.add_note(note)
+                # `add_note` fails if the class is frozen.
+                vars(cause).setdefault("__notes__", []).append(note)
 
 
 def text_of(error: BaseException) -> str:
@@ -138,6 +142,14 @@ def text_of(error: BaseException) -> str:
         return str(error)[:_TEXT_MAX].encode(errors="backslashreplace").decode()
     except Exception:
         return "its message cannot be shown"
+
+
+def _classes_in(error: BaseException) -> list[str]:
+    """Return the names of the classes of an exception and of its members, if it is a group."""
+    found = [error]
+    for each in found:
+        found += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+    return [type(each).__qualname__ for each in found]
 
 
 def _place_of(error: BaseException) -> str:
