@@ -128,9 +128,9 @@ class ReplayCheck:
         for start, sums in self._results:
             if start > index:
                 break
-            theirs = sums[SUM_BYTES * (index - start) : SUM_BYTES * (index + 1 - start)]
+            theirs = bytes(sums[SUM_BYTES * (index - start) : SUM_BYTES * (index + 1 - start)])
             if theirs and self._excuses and theirs != fingerprints.between(index, index):
-                self._excuses.note_other_result(index, result, bytes(theirs))
+                self._excuses.note_other_result(index, result, theirs)
 
     def check_meaning(self, commands: Sequence[Command], inherited_at: int = 0) -> None:
         """Refuse the calls of the previous code that this code would decode differently.
