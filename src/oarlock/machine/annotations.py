@@ -8,14 +8,13 @@ from __future__ import annotations
 import inspect
 import operator
 import re
-import sys
 import typing
 from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from types import GenericAlias
-from typing import Any, Literal, NewType, TypeVar, TypeVarTuple, Union, get_args, get_origin
+from typing import Any, Literal, NamedTuple, NewType, TypeVar, TypeVarTuple, Union, get_args, get_origin
 
 TYPE_CHECKING_ADVICE = (
     "annotations are evaluated at run time, so import their types outside `if TYPE_CHECKING`"
@@ -27,9 +26,9 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
-def type_hints(annotated: Any, names: dict[str, Any] | None = None) -> dict[str, Any]:
+def type_hints(annotated: Any) -> dict[str, Any]:
     """Return the expanded annotations of a class or a function. Raises `NameError` or `TypeError`."""
-    hints = typing.get_type_hints(annotated, localns=names, include_extras=True)
+    hints = typing.get_type_hints(annotated, include_extras=True)
     return {name: expanded(hint) for name, hint in hints.items()}
 
 
@@ -70,23 +69,86 @@ annotated_names: Callable[[Any], frozenset[str]] = _annotated_names
 # ---- Aliases
 
 
-def expanded(hint: Any) -> Any:
+class Swap(NamedTuple):
+    """An alias with its type arguments, and two readings of it."""
+
+    written: str
+    meant: Any
+    former: Any
+    """What msgspec makes of it, as Oarlock 0.11 did."""
+
+
+swapped: dict[str, Swap] = {}  # compat-data: 0.11
+"""The uses of aliases in this program that Oarlock 0.11 took for other types, and so stored as those."""
+
+
+def expanded(hint: Any, *, for_pydantic: bool = False) -> Any:
     """Return an annotation as it would be written without `type` aliases, `NewType` and `ReadOnly`.
 
     An annotation that has none of them is returned itself. An alias that refers to itself has no such form,
     and stays: `parts_of` looks into it. The fields of a class are not a part of the annotation that names it.
 
+    Args:
+        for_pydantic: Whether Pydantic decodes the values. It reads aliases correctly, so none is `swapped`.
+
     Raises:
         NameError: An alias names something that is not defined.
         TypeError: The type arguments of an alias do not match its parameters.
     """
+    return _expanded(hint, value_of if for_pydantic else partial(_noted_value_of, swapped))
+
+
+def swaps_in(hint: Any) -> list[Swap]:  # compat-data: 0.11
+    """Return what one annotation adds to `swapped`."""
+    found: dict[str, Swap] = {}
+    _expanded(hint, partial(_noted_value_of, found))
+    return [*found.values()]
+
+
+def _expanded(hint: Any, read: Callable[[Any], Any]) -> Any:
     if isinstance(hint, NewType):
-        return expanded(hint.__supertype__)
+        return _expanded(hint.__supertype__, read)
     if getattr(get_origin(hint), "_name", "") == "ReadOnly":  # It may come from `typing_extensions`.
-        return expanded(get_args(hint)[0])
+        return _expanded(get_args(hint)[0], read)
     if (alias := alias_of(hint)) is not None:
-        return hint if _is_recursive(alias) else expanded(value_of(hint))
-    return with_arguments(hint, [expanded(each) for each in arguments_of(hint)])
+        return hint if _is_recursive(alias) else _expanded(read(hint), read)
+    if isinstance(hint, TypeVar):
+        with suppress(NameError):  # Only type checkers may know the bound.
+            if _names_alias(hint.__bound__):
+                return _expanded(substituted(hint.__bound__, {hint: Any}), read)
+    return with_arguments(hint, [_expanded(each, read) for each in arguments_of(hint)])
+
+
+def _names_alias(hint: Any) -> bool:
+    return alias_of(hint) is not None or any(map(_names_alias, arguments_of(hint)))
+
+
+def is_misread(hint: Any) -> bool:
+    """Whether msgspec would take an annotation for another type, or reject one of its aliases."""
+    if alias_of(hint) is not None and _is_recursive(alias_of(hint)):
+        return bool(_value_in_msgspec(hint) != value_of(hint))
+    try:
+        return bool(_expanded(hint, _value_in_msgspec) != _expanded(hint, value_of))
+    except TypeError:
+        return True
+
+
+def _value_in_msgspec(hint: Any) -> Any:
+    """Like `value_of`, but without defaults, and with the parameters in the order in which they are used."""
+    alias = alias_of(hint)
+    return alias.__value__ if hint is alias else alias.__value__[get_args(hint)]
+
+
+def _noted_value_of(found: dict[str, Swap], hint: Any) -> Any:  # compat-data: 0.11
+    value = value_of(hint)
+    with suppress(TypeError):  # That release has refused the alias, so it has stored nothing.
+        if alias_of(hint).__type_params__ and _value_in_msgspec(hint) != value:
+            meant, former = _expanded(hint, value_of), _expanded(hint, _value_in_msgspec)
+            # Without arguments, it took any plain data, and a value of these types is just that.
+            given = _bindings(hint, None).values() if hint is alias_of(hint) else [None]
+            if meant != former and any(each not in (bool, int, str, bytes) for each in given):
+                found[f"{meant} {former}"] = Swap(str(hint), meant, former)
+    return value
 
 
 def parts_of(hint: Any) -> Iterator[Any]:
@@ -98,7 +160,7 @@ def parts_of(hint: Any) -> Iterator[Any]:
     while left:
         each = left.pop()
         with suppress(NameError, TypeError):
-            each = expanded(each)
+            each = _expanded(each, value_of)
         if (alias := alias_of(each)) is None:
             yield each
             left += [each.__supertype__] if isinstance(each, NewType) else get_args(each)
@@ -164,7 +226,7 @@ def with_arguments(hint: Any, arguments: list[Any]) -> Any:
 def _evaluated(alias: Any) -> Any:
     """Return the value of an alias, in which names in quotes are evaluated too."""
     holder = type(alias.__name__, (), {"__annotations__": {"value": alias.__value__}})
-    names = getattr(sys.modules.get(alias.__module__), "__dict__", {})
+    names = getattr(inspect.getmodule(alias), "__dict__", {})
     variables = {each.__name__: each for each in alias.__type_params__}
     return typing.get_type_hints(holder, names, variables, include_extras=True)["value"]
 

@@ -15,7 +15,7 @@ from operator import attrgetter, itemgetter, methodcaller
 from re import Pattern
 from string import Template
 from types import BuiltinFunctionType, FunctionType, MappingProxyType, MemberDescriptorType, ModuleType
-from typing import Any, NamedTuple, get_args, get_type_hints
+from typing import Any, NamedTuple, get_type_hints
 
 from oarlock.library.versions.code_identity import detail_of, dotted_names
 from oarlock.machine.adapter import MachineAdapter
@@ -31,6 +31,7 @@ from oarlock.machine.analysis.contents import (
 )
 from oarlock.machine.analysis.reach import Reach
 from oarlock.machine.analysis.uses import CONSTRUCTORS, codes_in
+from oarlock.machine.annotations import parts_of
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.graph import attributes, token
@@ -194,13 +195,10 @@ def _module_of(value: Any) -> str:
 
 def _enums_of(annotated: Any) -> Iterator[type]:
     """Yield the enums in the annotations of a class or a function. A command need not name them."""
-    left: list[Any] = []
+    hints: list[Any] = []
     with suppress(Exception):  # An annotation may name a local class.
-        left += get_type_hints(original_function(annotated)).values()
-    while left:
-        left += get_args(hint := left.pop())
-        if isinstance(hint, EnumType):
-            yield hint
+        hints += get_type_hints(original_function(annotated)).values()
+    return (each for hint in hints for each in parts_of(hint) if isinstance(each, EnumType))
 
 
 def _values_of(enum: Any) -> dict[str, Any]:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from typing import Any, TypeAliasType, get_args
+from typing import Any
 
 from oarlock.machine.analysis.contents import package_of
+from oarlock.machine.annotations import parts_of
 from oarlock.machine.snapshots.settings import checksum_of
 
 _DECORATORS = (
@@ -44,14 +44,11 @@ def _annotations_in(field: Any) -> Iterator[Any]:
     """Yield what a field's type has besides classes, also at a depth, as in `list[PositiveInt]`."""
     left, seen = [field], dict[int, Any]()
     while left:
-        if id(each := left.pop()) in seen or isinstance(each, type):
-            continue
-        seen[id(each)] = each
-        if type(each) is type(field):
-            left += [each.annotation, *each.metadata]
-        elif type(each) is TypeAliasType:
-            with suppress(NameError):  # It may name a class that is only imported for type checkers.
-                left.append(each.__value__)
-        else:
-            left += get_args(each)
-            yield each
+        for each in parts_of(left.pop()):
+            if id(each) in seen or isinstance(each, type):
+                continue
+            seen[id(each)] = each
+            if type(each) is type(field):
+                left += [each.annotation, *each.metadata]
+            else:
+                yield each

@@ -5,6 +5,8 @@ from __future__ import annotations
 from copy import deepcopy
 from typing import Any
 
+from oarlock.machine.encoding.model_fields import metadata_of
+
 _CONVERTERS = ("BeforeValidator", "WrapValidator", "PlainValidator", "PlainSerializer", "WrapSerializer")
 _TIME_OPTIONS = ("ser_json_timedelta", "ser_json_temporal", "val_temporal_unit")
 
@@ -35,7 +37,7 @@ def has_converter(cls: Any, name: str) -> bool:
     of_fields = [*decorators.field_validators.values(), *decorators.validators.values()]
     found = [*decorators.model_validators.values(), *decorators.root_validators.values()]
     found += [each for each in (*of_fields, *decorators.field_serializers.values()) if _covers(each, name)]
-    metadata = () if field is None else field.metadata
+    metadata = () if field is None else metadata_of(field)
     return any(each.info.mode != "after" for each in found) or any(map(is_converter, metadata))
 
 
@@ -48,7 +50,8 @@ def has_own_converter(cls: Any, name: str) -> bool:
         *decorators.validators.values(),
         *decorators.field_serializers.values(),
     ]
-    metadata = getattr(getattr(cls, "__pydantic_fields__", {}).get(name), "metadata", ())
+    field = getattr(cls, "__pydantic_fields__", {}).get(name)
+    metadata = () if field is None else metadata_of(field)
     return any(name in each.info.fields and each.info.mode != "after" for each in found) or any(
         map(is_converter, metadata)
     )

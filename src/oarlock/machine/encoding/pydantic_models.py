@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from oarlock.machine.encoding.model_fields import metadata_of
 from oarlock.machine.encoding.non_finite import is_spelling, spelled
 from oarlock.machine.encoding.table_models import (
     check_loaded,
@@ -64,7 +65,7 @@ def is_serialized(model: Any, name: str) -> bool:
         return bool(decorators.model_serializers)
     if any({name, "*"} & {*each.info.fields} for each in decorators.field_serializers.values()):
         return True
-    metadata = model.model_fields[name].metadata if name in model.model_fields else ()
+    metadata = metadata_of(model.model_fields[name]) if name in model.model_fields else ()
     return any(type(each).__name__.endswith("Serializer") for each in metadata)
 
 

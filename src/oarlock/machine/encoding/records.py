@@ -11,7 +11,9 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import NODEFAULT
 
+from oarlock.machine.annotations import expanded, is_misread
 from oarlock.machine.encoding.former_names import former_names
+from oarlock.machine.encoding.model_fields import annotation_of
 from oarlock.machine.encoding.pydantic_models import Incomplete, is_model
 from oarlock.machine.encoding.type_variables import class_hints
 from oarlock.machine.instructions import stored_attributes
@@ -61,6 +63,8 @@ class Record:
 
     Attributes:
         has_code: Whether building an instance runs the application's code, which may change or reject it.
+        has_aliases: Whether `fields` has other annotations than the class, whose own ones msgspec reads.
+        is_misread: Whether msgspec would take one of those for another type.
         computed: The attributes that `__post_init__` assigns.
         stored_keys: The stored name of each renamed field, by its key. A record that is stored by position
             has none.
@@ -73,7 +77,11 @@ class Record:
     def __init__(self, annotation: Any, style: Style) -> None:
         self.cls: Any = typing.get_origin(annotation) or annotation
         self.style = style
-        self.fields = _FIELDS[style](annotation, self.cls)
+        written = _FIELDS[style](annotation, self.cls)
+        self.fields = [each._replace(annotation=_expanded(each, style)) for each in written]
+        pairs = zip(written, self.fields, strict=True)
+        aliased = [each.annotation for each, plain in pairs if each.annotation is not plain.annotation]
+        self.has_aliases, self.is_misread = bool(aliased), any(map(is_misread, aliased))
         self.names = frozenset(each.name for each in self.fields)
         config: Any = getattr(self.cls, "__struct_config__", None)
         self.by_position: bool = style is Style.NAMED_TUPLE or (config is not None and config.array_like)
@@ -166,6 +174,10 @@ class Record:
 _HOOKS = {Style.DATACLASS: "__post_init__", Style.STRUCT: "__post_init__", Style.ATTRS: "__attrs_post_init__"}
 
 
+def _expanded(field: Field, style: Style) -> Any:
+    return field.annotation if style is Style.MODEL else expanded(field.annotation)
+
+
 def _current_keys(cls: Any, fields: list[Field]) -> dict[str, str]:
     former, keys = former_names(cls), {each.key for each in fields}
     renamed = {former[each.name]: each.key for each in fields if each.name in former}
@@ -237,7 +249,7 @@ def _typed_dict_fields(annotation: Any, cls: Any) -> list[Field]:
     fields = []
     for name, hint in class_hints(annotation).items():
         # `__required_keys__` overlooks both qualifiers in annotations that are strings.
-        qualifier = typing.get_origin(hint)
+        qualifier = typing.get_origin(expanded(hint))
         required = qualifier is typing.Required or (
             name in cls.__required_keys__ and qualifier is not typing.NotRequired
         )
@@ -253,7 +265,8 @@ def _named_tuple_fields(annotation: Any, cls: Any) -> list[Field]:
 
 
 def _model_fields(annotation: Any, cls: Any) -> list[Field]:
-    return [Field(name, name, each.annotation, each.is_required()) for name, each in cls.model_fields.items()]
+    fields = cls.model_fields.items()
+    return [Field(name, name, annotation_of(each), each.is_required()) for name, each in fields]
 
 
 _FIELDS = {

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import lru_cache
-from typing import Any, get_args
+from typing import Any
+
+from oarlock.machine.annotations import parts_of
 
 _CACHED = 4096
 
@@ -96,10 +98,10 @@ def may_have_tables(cls: Any) -> bool:
     """Whether a class is a SQLModel, or has one among the annotations of its fields."""
     left, seen = [cls], set()
     while left:
-        left += get_args(each := left.pop())
-        if isinstance(each, type) and each not in seen:
-            if is_sqlmodel(each):
-                return True
-            seen.add(each)
-            left += [field.annotation for field in getattr(each, "__pydantic_fields__", {}).values()]
+        for each in parts_of(left.pop()):
+            if isinstance(each, type) and each not in seen:
+                if is_sqlmodel(each):
+                    return True
+                seen.add(each)
+                left += [field.annotation for field in getattr(each, "__pydantic_fields__", {}).values()]
     return False

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from msgspec import inspect as types
 
 from oarlock.machine.encoding.records import Style
+from oarlock.machine.encoding.stand_in_records import has_aliased_fields, native_info
 from oarlock.machine.encoding.type_tree import Kind, Tree
 
 _COLLECTIONS: dict[type, Any] = {
@@ -26,7 +28,10 @@ def info_of(tree: Tree) -> types.Type:
 
 def _info(tree: Tree, records: dict[Tree, Any]) -> types.Type:
     if tree.native is not None or tree.kind is Kind.LEAF:
-        return types.type_info(tree.annotation)
+        return native_info(tree)
+    if not tree.has_unknown_containers and has_aliased_fields(tree):
+        with suppress(TypeError):  # Something else than an alias keeps msgspec from decoding the type.
+            return native_info(tree)
     if tree.kind is Kind.RECORD:
         return records.get(tree) or _record_info(tree, records)
     inner = tuple(_info(each, records) for each in tree.inner)

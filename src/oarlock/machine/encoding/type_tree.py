@@ -12,12 +12,13 @@ import types
 import typing
 from collections import abc
 from collections.abc import Callable, Iterator
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from typing import Any
 
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
+from oarlock.machine.annotations import TYPE_CHECKING_ADVICE, alias_of, expanded, is_misread, value_of
 from oarlock.machine.encoding.pydantic_models import from_fields
 from oarlock.machine.encoding.records import Record, Style, style_of
 
@@ -45,6 +46,8 @@ _CONTAINERS: dict[Any, type] = {
     **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
 }
 _SUBCLASSES_KEPT = 4096
+_WRAPPERS_MAX = 100
+"""Only an alias such as `type Loop = Annotated[Loop, "note"]` has more."""
 _QUALIFIERS = (typing.Final, typing.Required, typing.NotRequired)
 
 
@@ -96,9 +99,22 @@ class Tree:
         return any(each.kind is Kind.UNTYPED for each in self.walk())
 
     @cached_property
+    def is_misread(self) -> bool:
+        """Whether the type has an alias that msgspec reads by itself, and would take for another type."""
+        return any(
+            each.record.is_misread if each.kind is Kind.RECORD else is_misread(each.annotation)
+            for each in self.walk(into_models=False)
+        )
+
+    @cached_property
+    def has_unknown_containers(self) -> bool:
+        """Whether the type has a container that msgspec cannot decode, such as a `deque`."""
+        return any(each.cls in _UNKNOWN_TO_MSGSPEC for each in self.walk(into_models=False))
+
+    @cached_property
     def native(self) -> Callable[[Any], Any] | None:
         """The decoder of msgspec, if it can read the values of this type that have no tags."""
-        if any(each.cls in _UNKNOWN_TO_MSGSPEC for each in self.walk(into_models=False)):
+        if self.has_unknown_containers or self.is_misread:
             return None
         try:
             return msgpack_decoder(self.annotation, from_fields).decode
@@ -180,20 +196,31 @@ _plain_subclass = lru_cache(_SUBCLASSES_KEPT)(_tree_of_subclass)
 
 
 def tree_of(annotation: Any) -> Tree:
-    """Take an annotation apart. What cannot be taken apart becomes a leaf: see `check`."""
+    """Take an annotation apart. What cannot be taken apart becomes a leaf: see `check`.
+
+    Raises:
+        TypeError: An alias cannot be expanded.
+    """
+    try:
+        annotation = expanded(annotation)
+    except NameError as error:
+        raise TypeError(f"{error}: {TYPE_CHECKING_ADVICE}") from None
     try:
         return _build(annotation, {})
-    except RecursionError:  # A type alias refers to itself.
-        return Tree(annotation, Kind.LEAF)
+    except RecursionError:  # An alias refers to itself, which only Pydantic can decode.
+        shallow = _build(annotation, {}, opens_aliases=False)
+        return shallow if shallow.is_misread else Tree(annotation, Kind.LEAF)
 
 
-def _build(annotation: Any, records: dict[Any, Tree]) -> Tree:
-    bare, metadata = _unwrapped(annotation)
+def _build(annotation: Any, records: dict[Any, Tree], *, opens_aliases: bool = True) -> Tree:
+    """Take an expanded annotation apart, whose only aliases are those that refer to themselves."""
+    bare, metadata = _unwrapped(annotation, opens_aliases=opens_aliases)
+    build = partial(_build, records=records, opens_aliases=opens_aliases)
     origin, arguments = typing.get_origin(bare) or bare, typing.get_args(bare)
     if bare is Any or bare is object or isinstance(bare, typing.TypeVar):
         return Tree(annotation, Kind.UNTYPED, object if bare is object else None, metadata)
     if style := style_of(origin):
-        record = _build_record(bare, style, records)
+        record = _build_record(bare, style, records, build)
         if all(isinstance(each, str | msgspec.Meta) for each in metadata):
             return record
         tree = Tree(annotation, Kind.CHOICE, None, metadata)  # A record's tree is shared, so it has none.
@@ -201,14 +228,16 @@ def _build(annotation: Any, records: dict[Any, Tree]) -> Tree:
         return tree
     if origin in (typing.Union, types.UnionType):
         tree = Tree(annotation, Kind.CHOICE, None, metadata)
-        for each in [_build(each, records) for each in arguments]:
+        for each in [build(each) for each in arguments]:
             tree.inner += each.inner if each.kind is Kind.CHOICE else [each]
         return tree
     if not isinstance(origin, type) or origin not in _CONTAINERS:
+        if typing.get_origin(annotation) in _QUALIFIERS:  # msgspec only knows some of them inside a class.
+            [annotation] = typing.get_args(annotation)
         return Tree(annotation, Kind.LEAF, origin if isinstance(origin, type) else None, metadata)
     kind, inner = _contents(bare, _CONTAINERS[origin], arguments)
     tree = Tree(annotation, kind, _CONTAINERS[origin], metadata)
-    tree.inner = [_build(each, records) for each in inner]
+    tree.inner = [build(each) for each in inner]
     return tree
 
 
@@ -222,7 +251,9 @@ def _contents(annotation: Any, cls: type, arguments: tuple[Any, ...]) -> tuple[K
     return Kind.ITEMS, arguments[:1] or (Any,)
 
 
-def _build_record(annotation: Any, style: Style, records: dict[Any, Tree]) -> Tree:
+def _build_record(
+    annotation: Any, style: Style, records: dict[Any, Tree], build: Callable[[Any], Tree]
+) -> Tree:
     key = typing.get_origin(annotation) or annotation, repr(annotation)  # Type arguments may be unhashable.
     if key not in records:
         try:
@@ -231,28 +262,27 @@ def _build_record(annotation: Any, style: Style, records: dict[Any, Tree]) -> Tr
             return Tree(annotation, Kind.LEAF)
         tree = records[key] = Tree(annotation, Kind.RECORD, record.cls)
         tree.record = record
-        tree.inner = [_build(each.annotation, records) for each in record.fields]
+        tree.inner = [build(each.annotation) for each in record.fields]
     return records[key]
 
 
-def _unwrapped(annotation: Any) -> tuple[Any, tuple[Any, ...]]:
-    """Return a type without aliases and qualifiers, and its metadata."""
+def _unwrapped(annotation: Any, *, opens_aliases: bool = True) -> tuple[Any, tuple[Any, ...]]:
+    """Return an expanded type without qualifiers, and its metadata."""
     metadata: tuple[Any, ...] = ()
-    while True:
+    for _ in range(_WRAPPERS_MAX):
         origin = typing.get_origin(annotation)
         if origin is typing.Annotated:
             annotation, metadata = annotation.__origin__, annotation.__metadata__ + metadata
-        elif origin in _QUALIFIERS or getattr(origin, "_name", "") == "ReadOnly":
+        elif origin in _QUALIFIERS:
             [annotation] = typing.get_args(annotation)
-        elif isinstance(annotation, typing.NewType):
-            annotation = annotation.__supertype__
         elif isinstance(annotation, typing.TypeVar) and (annotation.__bound__ or annotation.__constraints__):
-            annotation = annotation.__bound__ or typing.cast(Any, typing.Union)[annotation.__constraints__]
-        elif type(origin or annotation).__name__ == "TypeAliasType":
-            value = (origin or annotation).__value__
-            annotation = value if origin is None else value[typing.get_args(annotation)]
+            union = typing.cast(Any, typing.Union)
+            annotation = expanded(annotation.__bound__ or union[annotation.__constraints__])
+        elif opens_aliases and alias_of(annotation) is not None:
+            annotation = expanded(value_of(annotation))
         else:
             return type(None) if annotation is None else annotation, metadata
+    raise RecursionError
 
 
 def check(tree: Tree) -> None:

@@ -6,13 +6,21 @@ import inspect
 import typing
 from typing import Any
 
+from oarlock.machine.annotations import is_misread, substituted
+
 
 def class_hints(annotation: Any) -> dict[str, Any]:
     """Return the annotations of a class's attributes, with the type arguments of a generic class in them."""
     cls, bindings = typing.get_origin(annotation) or annotation, bindings_of(annotation)
     hints = typing.get_type_hints(cls, include_extras=True)
     owners = {name: base for base in reversed(cls.__mro__) for name in inspect.get_annotations(base)}
-    return {name: substituted(hint, bindings.get(owners.get(name, cls), {})) for name, hint in hints.items()}
+    # A `TypedDict` copies the annotations of its bases. Only msgspec fills those in, which it may do wrongly.
+    copied = [each for base, each in bindings.items() if base not in cls.__mro__]
+    misread = {variable: hint for each in copied for variable, hint in each.items() if is_misread(hint)}
+    return {
+        name: substituted(hint, misread | bindings.get(owners.get(name, cls), {}))
+        for name, hint in hints.items()
+    }
 
 
 def bindings_of(annotation: Any) -> dict[type, dict[Any, Any]]:
@@ -30,16 +38,3 @@ def bindings_of(annotation: Any) -> dict[type, dict[Any, Any]]:
 
     visit(annotation, {})
     return found
-
-
-def substituted(hint: Any, known: dict[Any, Any]) -> Any:
-    """Substitute type variables in an annotation.
-
-    Unbound type variables are left in place, and match any value.
-    """
-    if isinstance(hint, typing.TypeVar):
-        return known.get(hint, hint)
-    variables = getattr(hint, "__parameters__", ())
-    if not variables or typing.get_origin(hint) is None:
-        return hint
-    return hint[tuple(known.get(each, each) for each in variables)]

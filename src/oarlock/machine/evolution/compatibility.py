@@ -46,6 +46,7 @@ from oarlock.machine.evolution.nodes import (
     tagged_as,
     values_by_name,
 )
+from oarlock.machine.evolution.swapped_aliases import swap_between
 
 
 class Problem(enum.Enum):
@@ -126,6 +127,8 @@ def _check_value(
     is_guess: bool,
 ) -> Iterator[Mismatch]:
     """Check one value, and add the values inside it to `left`."""
+    if value not in (None, [], {}) and (problem := swap_between(ours, reader, theirs, writer)):
+        yield Mismatch(Problem.MISREAD, problem)
     meant, node = alternative(value, theirs, writer) or ANY, alternative(value, ours, reader)
     if problem := hidden_renumbering(value, meant, node or ANY, writer, reader):
         yield Mismatch(Problem.MISREAD, problem)
@@ -301,6 +304,7 @@ def may_be_silent(reader: Types, writer: Types) -> bool:
     """Whether any value could have a `SILENT` problem. This is much faster than to look at a large one."""
     return reader != writer and any(
         node.fresh
+        or node.local.misreadings
         or node.hidden
         or node.kind in ("array", "enum", "flag", "float")
         or any(node.values)

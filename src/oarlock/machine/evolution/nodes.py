@@ -11,6 +11,16 @@ from msgspec.structs import replace
 from oarlock.machine.encoding.tags import OPEN, TAG
 
 
+class Misreading(NamedTuple):
+    """The outlines of two readings of an alias: see `oarlock.machine.evolution.swapped_aliases`."""
+
+    meant: frozenset[str]
+    former: frozenset[str]
+    generic: frozenset[str]
+    """The names of the classes that get type arguments from the alias."""
+    advice: str
+
+
 class Local(NamedTuple):
     """What only the process that has a class knows about its fields. It is neither stored nor announced."""
 
@@ -23,6 +33,8 @@ class Local(NamedTuple):
     encoded default inside that, if it is a plain constant."""
     aliases: Mapping[str, str] = {}
     """The other name that decoding accepts for each renamed field, with the name that the field has here."""
+    misreadings: tuple[Misreading, ...] = ()
+    """The aliases that this type may have come from, and that Oarlock 0.11 took for another type."""
 
 
 class Node(msgspec.Struct, omit_defaults=True, dict=True):

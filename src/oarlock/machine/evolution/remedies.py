@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from oarlock.machine.encoding.former_names import DECLARATION, by_former_names, former_names
 from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.model_fields import annotation_of
 from oarlock.machine.encoding.pydantic_models import is_model
 from oarlock.machine.encoding.renames import records_in
 from oarlock.machine.encoding.tags import TAG
@@ -298,7 +299,7 @@ class Remedies:
         if node.kind == "any" and is_model(
             cls
         ):  # The description omits the type of a field with constraints.
-            types = Schema(cls.model_fields[self._current(label, name)].annotation).types  # type: ignore[attr-defined]
+            types = Schema(annotation_of(cls.model_fields[self._current(label, name)])).types  # type: ignore[attr-defined]
             node = types[0]
         if issubclass(cls, dict):
             self._notes["The stored dictionaries lack a new key"] = None

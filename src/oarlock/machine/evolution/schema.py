@@ -16,17 +16,21 @@ import msgspec
 from msgspec import inspect as types
 from msgspec.structs import replace
 
+from oarlock.machine.annotations import swapped
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.converters import has_converter
 from oarlock.machine.encoding.former_names import former_names
+from oarlock.machine.encoding.model_fields import annotation_of, metadata_of
 from oarlock.machine.encoding.pydantic_models import encode_value, is_model, is_serialized
 from oarlock.machine.encoding.renames import encode_default
+from oarlock.machine.encoding.stand_in_records import native_info
 from oarlock.machine.encoding.type_info import info_of
 from oarlock.machine.encoding.type_tree import Kind, Tree, subclass_trees, tree_of, with_subclasses
 from oarlock.machine.encoding.unordered_checksum import Defaults, checksum
 from oarlock.machine.evolution.compatibility import Problem, mismatches
 from oarlock.machine.evolution.known_fields import has_only_known_fields
-from oarlock.machine.evolution.nodes import Local, Node, Types, is_listed
+from oarlock.machine.evolution.nodes import Local, Misreading, Node, Types, is_listed
+from oarlock.machine.evolution.swapped_aliases import mark, misreading_of
 from oarlock.machine.evolution.wrapped_defaults import is_wrapped, plain_default
 
 _RECORDS = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
@@ -69,6 +73,7 @@ class Schema:
     Args:
         subclasses: Whether `types` also describes the loaded subclasses that a tag can name, or which ones.
         insides: Whether it has `Node.inside`, which Oarlock 0.5 lacks.
+        marks: Whether it has `Local.misreadings`.
 
     Attributes:
         types: The description that is stored and announced.
@@ -87,7 +92,12 @@ class Schema:
     """
 
     def __init__(
-        self, annotation: Any, *, subclasses: bool | Collection[type] = False, insides: bool = True
+        self,
+        annotation: Any,
+        *,
+        subclasses: bool | Collection[type] = False,
+        insides: bool = True,
+        marks: bool = True,
     ) -> None:
         self.defaults: Defaults = {}
         self.optional: Defaults = {}
@@ -110,6 +120,8 @@ class Schema:
         self.classes: list[type] = [getattr(each, "__origin__", each) for each in self._records]
         if insides and self._opaque:
             self._add_insides(tree)
+        for misreading in _misreadings() if marks else ():
+            mark(self.types, misreading)
 
     def _add_insides(self, tree: Tree) -> None:
         """Set each `Node.inside`. That changes neither checksums, nor the positions of the other types."""
@@ -136,7 +148,7 @@ class Schema:
             if not _has_plain_records(model, name or "root"):
                 return 0
             with suppress(TypeError, NameError, RecursionError):  # Only Pydantic knows a part of the type.
-                self._visit(info_of(tree_of(model.model_fields[name or "root"].annotation)), holder)
+                self._visit(info_of(_field_tree(model, name or "root")), holder)
         elif not is_serialized(model, ""):
             # This model keeps its own unknown fields. Those of a closed record do not count as dropped.
             holder.inner.append(len(self.types))
@@ -251,9 +263,7 @@ class Schema:
         shape = self._visit_record(info, node, _model_fields(cls))
         for name, place in zip(cls.model_fields, node.inner, strict=True):
             if self.types[place].kind in ("any", "literal") and not is_serialized(cls, name):
-                self.types[place].hidden = self._hidden_enums(
-                    [("", tree_of(cls.model_fields[name].annotation))]
-                )
+                self.types[place].hidden = self._hidden_enums([("", _field_tree(cls, name))])
             if self.types[place].kind == "any" and not self.types[place].label:
                 self._opaque.append((self.types[place], cls, name))
         return shape
@@ -289,6 +299,12 @@ class Schema:
         if node.kind == "array":
             node.was = _previous_names(cls, node.names)
         return f"{{{','.join(shapes)}}}"
+
+
+def _misreadings() -> Iterator[Misreading]:  # compat-data: 0.11
+    for swap in [*swapped.values()]:
+        with suppress(TypeError, NameError):  # Nothing was stored under such a type.
+            yield misreading_of(swap, lambda hint: Schema(hint, insides=False, marks=False).types)
 
 
 def defaults_of(record: Tree) -> Defaults:
@@ -339,7 +355,7 @@ def _plain_fields(model: Any) -> list[tuple[str, Tree]]:
         else [each for each in model.model_fields if not is_serialized(model, each)]
     )
     places = {"root": ""} if model.__pydantic_root_model__ else former_names(model)
-    return [(places.get(name, name), tree_of(model.model_fields[name].annotation)) for name in names]
+    return [(places.get(name, name), _field_tree(model, name)) for name in names]
 
 
 def _local(cls: Any, fields: Collection[types.Field], is_in_model: bool) -> Local:
@@ -463,7 +479,7 @@ def _has_plain_fields(model: Any) -> bool:
 def _has_plain_records(model: Any, name: str) -> bool:
     """Whether a model's field has records, and none of the application's code converts them on their way."""
     field = model.model_fields[name]
-    tree = tree_of(field.annotation)
+    tree = _field_tree(model, name)
     if not tree.records or is_serialized(model, name) or has_converter(model, name):
         return False
     if any(map(_may_keep_unknown_fields, tree.records)):
@@ -472,7 +488,7 @@ def _has_plain_records(model: Any, name: str) -> bool:
     classes = [each.cls for each in inner if each.kind is Kind.RECORD and not each.is_model]
     if classes and model.model_config.get("extra") == "allow":  # They inherit that.
         return False
-    metadata = [*field.metadata, *(each for part in inner for each in part.metadata)]
+    metadata = [*metadata_of(field), *(each for part in inner for each in part.metadata)]
     return not any(map(_is_converting, [*classes, *metadata]))
 
 
@@ -496,13 +512,20 @@ def _is_converting(item: Any) -> bool:
     return hasattr(item, "__get_pydantic_core_schema__") and not is_harmless
 
 
+def _field_tree(model: Any, name: str) -> Tree:
+    try:
+        return tree_of(annotation_of(model.model_fields[name]))
+    except TypeError:  # Only Pydantic can expand an alias in it.
+        return tree_of(Any)
+
+
 def _model_fields(model: Any) -> list[types.Field]:
     fields = []
     for name, field in model.model_fields.items():
         kind: types.Type = types.AnyType()
-        if not field.metadata and not model.__pydantic_decorators__.field_serializers:
+        if not metadata_of(field) and not model.__pydantic_decorators__.field_serializers:
             try:
-                kind = types.type_info(field.annotation)
+                kind = native_info(_field_tree(model, name))
             except TypeError, NameError, RecursionError:
                 pass  # only Pydantic knows this type
         fields.append(

@@ -31,9 +31,11 @@ from oarlock.machine.evolution.defaults import (
 )
 from oarlock.machine.evolution.enums import hidden_enums, hidden_renumbering, keeps_members, member_value
 from oarlock.machine.evolution.nodes import Node, Types, Untranslatable, alternative, field_names, is_listed
+from oarlock.machine.evolution.swapped_aliases import swap_between
 
 _RECORDS, _ENUMS = ("record", "array"), ("enum", "flag")
 _MAPS, _ARRAYS = ("record", "map"), ("array", "list", "tuple")
+_EMPTY = tuple(map(encode_value, (None, [], {})))
 
 
 class _Type(Node, eq=False):
@@ -132,6 +134,8 @@ class Translation:
     def _differs(self, meant: Node, node: Node) -> bool:
         if hidden_enums(meant, node, self._writer, self._reader):
             return True
+        if swap_between(node, self._reader, meant, self._writer):
+            return True
         if meant.kind in _ENUMS and node.kind in _ENUMS:
             return not keeps_members(meant, node)
         if meant.kind not in _RECORDS or node.kind not in _RECORDS:
@@ -215,6 +219,8 @@ class Translation:
         raw, meant, node, details = value
         if self._is_unchanged(raw, meant, node):
             return [raw]
+        if (problem := swap_between(node, self._reader, meant, self._writer)) and bytes(raw) not in _EMPTY:
+            raise Untranslatable(problem)
         if (tag := tag_of(raw)) and (pair := self._tagged_pairs(meant, node).get(tag.removesuffix(OPEN))):
             return self._record(_Value(raw, *pair, details), Encoded(raw, tagged=True), retired, tag)
         if "union" in (meant.kind, node.kind):

@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.model_fields import metadata_of
 from oarlock.machine.encoding.records import Style
 from oarlock.machine.encoding.type_tree import Kind, Tree
 from oarlock.machine.snapshots.anchors import set_attribute
@@ -95,7 +96,7 @@ def _fields(tree: Tree, value: Any) -> Iterator[tuple[Step, Tree]]:
         known = tree.fields
         yield from ((2 * place + 1, known[key][1]) for place, key in enumerate(value) if key in known)
     elif type(value) is tree.cls and not _has_code(tree):
-        constrained = [name for name, each in _pydantic_fields(tree.cls).items() if each.metadata]
+        constrained = [name for name, each in _pydantic_fields(tree.cls).items() if metadata_of(each)]
         own = attributes(value)
         yield from ((name, each) for name, each in tree.fields.values() if name in own.keys() - constrained)
 

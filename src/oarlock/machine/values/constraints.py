@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from importlib.util import find_spec
 from typing import Annotated, Any
 
+from oarlock.machine.encoding.model_fields import metadata_of
 from oarlock.machine.encoding.records import Style
 from oarlock.machine.encoding.tags import SEQUENCES, alternative_for
 from oarlock.machine.encoding.type_tree import Kind, Tree, with_subclasses
@@ -49,7 +50,7 @@ def has_validators(record: Tree) -> bool:
     cls, decorators = record.cls, record.cls.__pydantic_decorators__
     if decorators.field_validators or decorators.model_validators or decorators.validators:
         return True
-    metadata = [each for field in cls.model_fields.values() for each in field.metadata]
+    metadata = [each for field in cls.model_fields.values() for each in metadata_of(field)]
     metadata += [each for inner in record.walk() for each in inner.metadata]
     classes = [*map(type, metadata), *(inner.cls for inner in record.walk())]
     names = [getattr(each, "__name__", "") for each in classes]
@@ -163,7 +164,7 @@ def _validator(tree: Tree) -> Callable[[Any], Any] | None:
         whole = pydantic.TypeAdapter(tree.cls).validate_python
         options: dict[str, Any] = {"strict": False, "by_alias": False, "by_name": True}
         return lambda value: whole({name: getattr(value, name) for name in fields}, **options)
-    tests = {name: test for name, each in fields.items() if (test := checked(each.metadata))}
+    tests = {name: test for name, each in fields.items() if (test := checked(metadata_of(each)))}
     return lambda value: [
         test(each) for name, test in tests.items() if (each := getattr(value, name)) is not None
     ]

@@ -13,6 +13,7 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
 from oarlock.library.named.client.unknown_fields import Loss, partial_values, warn_of
 from oarlock.library.recipes.job import items_in_progress
+from oarlock.machine.annotations import swaps_in
 from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.details import Details, details_of, with_details
 from oarlock.machine.encoding.losses import Cause
@@ -25,6 +26,7 @@ from oarlock.machine.evolution.nodes import Types, Untranslatable
 from oarlock.machine.evolution.placement import placed
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.stored_types import StoredTypes
+from oarlock.machine.evolution.swapped_aliases import advice_for
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
 
 
@@ -52,6 +54,10 @@ class Values:
         self._type, self._tree = type_, tree_of(type_)
         schema = Schema(type_)
         self._types, self._classes = StoredTypes(type_), schema.classes
+        if not self._types.untagged and (swaps := swaps_in(type_)):  # compat-data: 0.11
+            raise UsageError(
+                f"a stored value does not show which release has written it, and {advice_for(swaps[0])}"
+            )
         self._may_lose = any(each.cls is float or each.kind is Kind.RECORD for each in self._tree.walk())
 
     @property

@@ -1,0 +1,134 @@
+"""Values that Oarlock 0.11 has stored under an alias, which it may have taken for another type."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from oarlock import UsageError
+from oarlock.errors import IncompatibleCode
+from oarlock.library.named.client.values import Values
+from oarlock.machine.values.calls import encode_call
+from oarlock.server.processes import HOST, PortReservation
+from tests.machine.snapshots.test_snapshot import apply
+from tests.machine.values.alias_programs import adapter_of, program, shop_source
+from tests.machine.values.random_aliases import PRELUDE
+from tests.older_release import RELEASE_0_11, environment_of
+from tests.polling import PATIENCE
+
+ALIASES = f"""{PRELUDE}
+type Table[V, K = str] = dict[K, V]
+type Flipped[A, B] = Pair[B, A] | None
+type Amounts[T = Decimal] = list[T]
+type Counts[T = int] = list[T]
+"""
+
+
+def loaded(former: str, value: str, hint: str) -> str:
+    """Store a value with the type that 0.11 has taken an annotation for, and load it with that annotation."""
+    with program(shop_source(ALIASES, former)) as module:
+        apply(adapter := adapter_of(module), encode_call(module.Shop.put, (eval(value, vars(module)),), {}))
+        with closing(adapter.capture()) as capture:
+            snapshot = b"".join(capture.chunks())
+    with program(shop_source(ALIASES, hint)) as module:
+        (adapter := adapter_of(module)).install(adapter.prepare([snapshot]), 1)
+        return repr(adapter.machine.items)
+
+
+@pytest.mark.parametrize(
+    ("former", "value", "hint"),
+    [
+        ("dict[Decimal, str]", "{Decimal(42): '2.50'}", "Table[Decimal, str]"),
+        ("dict[Decimal, str] | None", "{Decimal(42): '2.50'}", "Table[Decimal, str] | None"),
+        ("Pair[str, Decimal] | None", "Pair('1', Decimal(2))", "Flipped[str, Decimal]"),
+        ("list[Any]", "['2.50']", "Amounts"),
+    ],
+)
+def test_a_value_that_would_change_is_refused_with_the_way_out(former: str, value: str, hint: str) -> None:
+    with pytest.raises(IncompatibleCode, match=r"0\.11 took .* Replace the alias by that type"):
+        loaded(former, value, hint)
+
+
+@pytest.mark.parametrize(
+    ("former", "value", "hint"),
+    [
+        ("dict[Decimal, str]", "{}", "Table[Decimal, str]"),
+        ("dict[str, str]", "{'a': 'b'}", "Table[str, str]"),
+        ("dict[str, Decimal]", "{'0042': Decimal('2.50')}", "Table[Decimal, str] | None"),
+        ("list[Any]", "[1]", "Counts"),
+    ],
+)
+def test_a_value_that_means_the_same_is_loaded(former: str, value: str, hint: str) -> None:
+    assert loaded(former, value, hint) == f"[{value}]"
+
+
+def test_a_named_structure_refuses_the_alias_or_the_value() -> None:
+    with program(ALIASES) as module:
+        table, pair, decimal = module.Table, module.Pair, module.Decimal
+        with pytest.raises(UsageError, match=r"which release has written it, and Oarlock 0\.11 took"):
+            Values(table[decimal, str])
+        assert Values(table[decimal]).encode({"0042": decimal(1)}, "prices")
+
+        stored = Values(pair[str, decimal] | None).encode(pair("1", decimal(2)), "pairs")
+        values = Values(module.Flipped[str, decimal])
+        with pytest.raises(UsageError, match=r"Oarlock 0\.11 took"):
+            values.decode(stored, "pairs")
+        assert values.decode(values.encode(own := pair(decimal(1), "2"), "pairs"), "pairs") == own
+
+
+MAIN = """
+import asyncio, os, sys
+
+async def main(directory, url, value, end):
+    async with oarlock.Replica(Shop(), name="a", data_dir=directory, initial_cluster={"a": url}) as replica:
+        if value:
+            await replica.submit(Shop.put, eval(value))
+        print(await replica.query(Shop.show), flush=True)
+        if end == "crash":
+            os._exit(0)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+ORDINARY = """
+type Count = int | None
+type Queue = deque[int]
+type Short = Annotated[str, pydantic.Field(max_length=9)]
+
+class Item(pydantic.BaseModel):
+    prices: Table[Decimal, str]
+    name: Short
+"""
+
+
+@pytest.mark.peers
+@pytest.mark.processes
+@pytest.mark.parametrize("end", ["stop", "crash"])
+def test_the_data_of_0_11_opens_as_it_was_or_with_the_way_out(
+    end: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    def run(release: dict[str, str], directory: str, hint: str, value: str = "") -> str:
+        (script := tmp_path / "shop.py").write_text(shop_source(ALIASES + ORDINARY, hint) + MAIN)
+        command = sys.executable, "-P", str(script), str(tmp_path / directory), url, value, end
+        done = subprocess.run(
+            command, env=os.environ | release, capture_output=True, text=True, timeout=PATIENCE
+        )
+        return done.stdout.strip() or done.stderr
+
+    old = environment_of(RELEASE_0_11, tmp_path_factory)
+    with closing(PortReservation()) as ports:
+        url, prices = f"http://{HOST}:{ports.take()}", "{'0042': Decimal('2.50')}"
+        assert run(old, "swapped", "Table[Decimal, str]", prices) == "[{Decimal('42'): '2.50'}]"
+        assert "for dict[decimal.Decimal, str]. Replace the alias" in run(
+            {}, "swapped", "Table[Decimal, str]"
+        )
+        assert run({}, "swapped", "dict[Decimal, str]") == "[{Decimal('42'): '2.50'}]"
+
+        for directory, hint, value in (
+            ("model", "tuple[Item, Count | str]", f"(Item(prices={prices}, name='oar'), 1)"),
+        ):
+            assert run(old, directory, hint, value) == run({}, directory, hint) == f"[{value}]"
