@@ -30,6 +30,7 @@ from oarlock.machine.clock import CommandClock, running_extensions
 from oarlock.machine.declare import StateMachine, hooks_of, kind_of, upgrades_of
 from oarlock.machine.direct_calls import Transactional, nested_database_error
 from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.mappings import FrozenDict
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.versions import at_version, current_version, declared_by
 from oarlock.sqlite.backend import SqliteBackend
@@ -278,6 +279,8 @@ def _is_stateless(value: Any) -> bool:
         return True
     if issubclass(kind, tuple | frozenset):
         return all(map(_is_stateless, value))
+    if kind is FrozenDict:
+        return all(map(_is_stateless, value.items()))
     if options := getattr(kind, "__dataclass_params__", None) or getattr(kind, "__struct_config__", None):
         return options.frozen and all(map(_is_stateless, attributes(value).values()))
     is_cache = kind is functools.cached_property or hasattr(kind, "cache_clear")

@@ -86,3 +86,18 @@ def test_the_code_of_an_earlier_release_is_compared_by_the_checksums_that_it_has
     earlier = msgspec.structs.replace(code_of(source), logic={})
     assert code_of(source).edited(earlier) == []
     assert code_of(source.replace("+=", "-=")).edited(earlier) == ["add"]
+
+
+@pytest.mark.parametrize(
+    ("top", "body", "fee"),
+    [
+        ("FEES = frozendict(oar=5)", "", "FEES['oar']"),
+        ("FEES = frozendict(shop=frozendict(oar=[5]))", "", "FEES['shop']['oar'][0]"),
+        ("", "FEES = frozendict(oar=5)", "self.FEES['oar']"),
+    ],
+)
+def test_another_value_in_a_frozendict_is_an_edit(top: str, body: str, fee: str) -> None:
+    source = program(f"{top}\n{DATACLASS}").replace("Job().cost", fee)
+    source = source.replace("total: int = 0", f"total: int = 0\n    {body}")
+    assert code_of(source).edited(code_of(source)) == []
+    assert code_of(source.replace("5", "6")).edited(code_of(source)) == ["add"]

@@ -32,6 +32,7 @@ from oarlock.machine.analysis.uses import Uses, codes_in, names_in
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.encoding.facilities import LAZY_SETTINGS, facility_of
 from oarlock.machine.encoding.graph import OBJECT, Checksums, caches_of, layout
+from oarlock.machine.encoding.mappings import FrozenDict
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.snapshots.advice import declare_cache
 from oarlock.machine.snapshots.census import weight
@@ -237,7 +238,7 @@ class OutsideState:
         return [] if self._is_foreign(value) else outside_machines(value)
 
     def _is_foreign(self, value: Any) -> bool:
-        return layout(type(value)).kind is OBJECT and not self._program.has(type(value).__module__)
+        return _is_object(type(value)) and not self._program.has(type(value).__module__)
 
     def _sentinel_problem(self, reach: Reach) -> str:
         machine, pair = self._adapter.backend.machine, self._pair
@@ -273,7 +274,7 @@ class OutsideState:
                 yield id(value), name
             for each in walk([value], outside):
                 cls = type(each)
-                if layout(cls).kind is OBJECT and not (is_machine(each) or facility_of(cls)):
+                if _is_object(cls) and not (is_machine(each) or facility_of(cls)):
                     is_identified = not any("__eq__" in vars(base) for base in cls.__mro__[:-1])
                     if is_identified or (uses.compares_identity and is_immutable(each)):
                         yield id(each), name
@@ -286,6 +287,10 @@ def _named_settings(settings: Any, reach: Reach) -> list[tuple[str, Any]]:
     return [
         (name, getattr(loaded, name)) for name in sorted(names) if name.isupper() and hasattr(loaded, name)
     ]
+
+
+def _is_object(cls: type) -> bool:
+    return layout(cls).kind is OBJECT and cls is not FrozenDict
 
 
 def _is_small(value: Any) -> bool:

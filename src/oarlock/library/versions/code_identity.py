@@ -44,6 +44,7 @@ from oarlock.machine.analysis.reach import default_factories
 from oarlock.machine.backends.objects import ObjectBackend
 from oarlock.machine.direct_calls import transparent_wrappers
 from oarlock.machine.encoding.graph import LEAF, OBJECT, Checksums, TooLarge, attributes, layout, token
+from oarlock.machine.encoding.mappings import FrozenDict
 from oarlock.machine.encoding.records import Record, Style, style_of
 from oarlock.machine.evolution.nodes import Types
 from oarlock.machine.snapshots.settings import checksum_of
@@ -556,7 +557,9 @@ def _constant(name: str, value: Any) -> str:
     if _is_leaf(value):
         return f"{name}={token(value)!r}"
     if name.isupper() and (
-        layout(type(value)).kind is not OBJECT or hasattr(type(value), "__dataclass_fields__")
+        layout(type(value)).kind is not OBJECT
+        or type(value) is FrozenDict
+        or hasattr(type(value), "__dataclass_fields__")
     ):
         with suppress(TooLarge):
             (walk := Checksums(_CONSTANT_VALUES_MAX)).add([value])

@@ -20,7 +20,6 @@ from typing import Any, NamedTuple, get_type_hints
 from oarlock.library.versions.code_identity import detail_of, dotted_names
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import (
-    FrozenDict,
     Program,
     Sentinel,
     globals_of,
@@ -35,6 +34,7 @@ from oarlock.machine.annotations import parts_of
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.graph import attributes, token
+from oarlock.machine.encoding.mappings import FrozenDict
 from oarlock.machine.encoding.records import Style, style_of
 from oarlock.machine.snapshots.settings import COMMANDS, checksum_of, methods_of
 

@@ -27,10 +27,10 @@ from oarlock.machine.declare import StateMachine
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.facilities import facility_of
 from oarlock.machine.encoding.graph import LEAF, OBJECT, attributes, children, is_resource, layout, reachable
+from oarlock.machine.encoding.mappings import FrozenDict
 
 # The lab imports this module in Pyodide, whose Python 3.14 lacks these classes.
 _Absent = type("_Absent", (), {})
-FrozenDict: Any = getattr(builtins, "frozendict", _Absent)
 Sentinel: Any = getattr(builtins, "sentinel", _Absent)
 LazyImport: Any = getattr(types, "LazyImportType", _Absent)
 
@@ -217,7 +217,7 @@ def is_mutable(value: Any) -> bool:
     except Exception:  # Its class refuses to be examined.
         return True
     if kind is not LEAF:
-        return mutable and cls is not FrozenDict
+        return mutable
     return issubclass(cls, bytearray | count) or (is_resource(cls) and not is_stateless(value))
 
 

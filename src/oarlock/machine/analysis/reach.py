@@ -14,7 +14,6 @@ from typing import Any
 from msgspec import Struct
 
 from oarlock.machine.analysis.contents import (
-    FrozenDict,
     LazyImport,
     Program,
     describe,
@@ -29,6 +28,7 @@ from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.graph import OBJECT, layout
+from oarlock.machine.encoding.mappings import FrozenDict
 
 _NO_COMMANDS = frozenset({"__init_subclass__", "__class_getitem__", "snapshot", "restore", *CONSTRUCTORS})
 """The methods of a state machine that only run in a command if it calls them by name."""

@@ -19,9 +19,10 @@ from itertools import pairwise
 from types import CodeType, FunctionType, ModuleType, TracebackType
 from typing import Any, NamedTuple
 
-from oarlock.machine.analysis.contents import FrozenDict, is_fixed, items_of
+from oarlock.machine.analysis.contents import is_fixed, items_of
 from oarlock.machine.annotations import signature_of
 from oarlock.machine.encoding.graph import OBJECT, attributes, layout
+from oarlock.machine.encoding.mappings import FrozenDict
 from oarlock.machine.instructions import steps_of
 
 _LOADS = ("LOAD_ATTR", "LOAD_GLOBAL", "LOAD_DEREF")

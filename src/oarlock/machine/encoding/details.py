@@ -25,6 +25,7 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.former_names import by_former_names, current_name, former_names, is_positional
 from oarlock.machine.encoding.graph import LEAF, MAP, OBJECT, SEQUENCE, SET, attributes, has_identity, layout
+from oarlock.machine.encoding.mappings import FrozenDict
 from oarlock.machine.encoding.scalar_classes import (
     Scalars,
     enums_by_field,
@@ -38,6 +39,7 @@ _FACTORIES: dict[str, Any] = {
     each.__name__: each for each in (bool, int, float, str, list, set, dict, Decimal, Counter, deque)
 }
 _ABSENT = object()
+_STATE = "state"
 _PARSED = (date, time, timedelta, Decimal, UUID)
 
 
@@ -72,6 +74,8 @@ class Details(msgspec.Struct, omit_defaults=True):
     """The class of a scalar in a state, if decoding changes it: see `scalar_classes`."""
     classes: dict[str, str] | None = None
     """The same for the items of a set, by their texts."""
+    frozen: bool = False
+    """Whether a dictionary in a state is a `frozendict`. Oarlock 0.11 ignores this."""
 
 
 _NONE = Details()
@@ -95,6 +99,7 @@ def details_of(
     of_state: bool = False,
     classes: Scalars = Scalars.NONE,
     sharing: Sharing | None = None,
+    frozendicts: bool = False,
 ) -> Details | None:
     """Return what a decoded copy lacks, or None. Differences that details cannot express are ignored.
 
@@ -103,8 +108,10 @@ def details_of(
             `OrderedDict` as such. Oarlock 0.3 has no such annotations, and applies no details to these.
         of_state: Whether an immutable record stays shared if its identity matters: see `Comparison`.
         classes: The scalars that get `Details.cls` or `Details.classes`.
+        frozendicts: Whether a `frozendict` that is decoded as a `dict` has details. In a state, those also
+            restore its class.
     """
-    search = _Search(containers, of_state, classes, sharing)
+    search = _Search(containers, of_state, classes, sharing, frozendicts)
     found = search.visit(value, decoded)
     if not search.shared or sharing is not None:
         return found
@@ -115,7 +122,10 @@ def details_of(
 class _Search:
     """Walks a value and its decoded copy side by side, and collects the details."""
 
-    def __init__(self, containers: bool, of_state: bool, classes: Scalars, sharing: Sharing | None) -> None:
+    def __init__(
+        self, containers: bool, of_state: bool, classes: Scalars, sharing: Sharing | None, frozendicts: bool
+    ) -> None:
+        self._frozendicts = frozendicts
         self._containers, self._of_state, self._classes = containers, of_state, classes
         self.shared = {} if sharing is None else sharing.numbers
         self._repeated = None if sharing is None else sharing.repeated
@@ -123,6 +133,13 @@ class _Search:
         self._outer: set[int] = set()
 
     def visit(self, value: Any, decoded: Any) -> Details | None:
+        if not (type(value) is FrozenDict and self._frozendicts):
+            return self._visit(value, decoded)
+        is_thawed = type(decoded) is dict
+        found = self._visit(dict(value) if is_thawed else value, decoded)
+        return replace(found or _NONE, frozen=True) if self._of_state and (found or is_thawed) else found
+
+    def _visit(self, value: Any, decoded: Any) -> Details | None:
         kind, mutable, read = layout(cls := type(value))
         if kind is LEAF:
             return self._leaf(value, decoded)
@@ -307,7 +324,9 @@ def _apply(value: Any, details: Details, how: _Pass) -> Any:
     cls = type(value)
     if details.zone and cls is datetime and value.tzinfo:
         return _in_zone(value, *details.zone)
-    if layout(cls).kind is OBJECT:
+    if _is_frozen(cls, details, how):
+        value = FrozenDict(_apply_to_container(dict(value), by_position(details), how))
+    elif layout(cls).kind is OBJECT:
         value = _apply_to_object(value, details, how)
     elif cls in (list, tuple, dict):
         value = _apply_to_container(value, details, how)
@@ -315,6 +334,24 @@ def _apply(value: Any, details: Details, how: _Pass) -> Any:
         value = _apply_to_container((list if cls is deque else dict)(value), details, how)
     first = how.shared.setdefault(details.shared, value) if details.shared and how.trusted else value
     return first if type(first) is type(value) else value
+
+
+def _is_frozen(cls: type, details: Details, how: _Pass) -> bool:
+    """Whether a value is built anew as a `frozendict`."""
+    if details.frozen and how.trusted:
+        return cls is dict or cls is FrozenDict
+    # Positions come from a time when it was annotated as `dict`.
+    return cls is FrozenDict and _STATE not in (details.inner or ())
+
+
+def by_position(details: Details) -> Details:
+    """Return the details of a `frozendict` in the form that those of a `dict` have."""
+    if _STATE not in (details.inner or ()):
+        return details
+    items = details
+    for step in (_STATE, 0, 1):  # Its `layout` shows the arguments from which `copy` would build it.
+        items = (items.inner or {}).get(step, _NONE)
+    return replace(details, inner=items.inner)
 
 
 def _apply_unset(value: Any, details: Details) -> bool:

@@ -15,6 +15,7 @@ from decimal import Decimal
 from typing import Any
 
 from oarlock.machine.encoding.graph import MAP, SEQUENCE, SET, attributes, children, layout
+from oarlock.machine.encoding.mappings import thawed
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.records import style_of
 
@@ -41,6 +42,7 @@ def is_equal(value: Any, copy: Any) -> bool:
 
 def _inner_pairs(one: Any, other: Any) -> list[tuple[Any, Any]] | None:
     """Pair the contents of two records or containers. Return None if they do not match."""
+    one, other = thawed(one), thawed(other)
     cls = type(one)
     if cls is type(other) and style_of(cls) is not None:
         ours, theirs = attributes(one), attributes(other)

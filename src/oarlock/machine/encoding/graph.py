@@ -32,6 +32,7 @@ from oarlock.machine.encoding.columns import ROWS_MIN, as_columns
 from oarlock.machine.encoding.facilities import facility_of
 from oarlock.machine.encoding.former_names import by_former_names
 from oarlock.machine.encoding.incremental import CopyOnWriteMachine, is_incremental, own_attributes
+from oarlock.machine.encoding.mappings import FrozenDict
 from oarlock.machine.encoding.pydantic_models import is_model
 from oarlock.machine.encoding.table_models import is_table, without_state
 from oarlock.machine.versions import declared_by
@@ -83,6 +84,8 @@ def _layout(cls: Any) -> Layout:
         return Layout(LEAF)
     if issubclass(cls, tuple) and hasattr(cls, "_asdict"):
         return Layout(OBJECT, False, cls._asdict)
+    if cls is FrozenDict:  # compat-data: 0.11, whose checksums of a state see an object, and no `MAP`
+        return Layout(OBJECT, False, _native_state)
     more = _attributes_of(cls) if cls.__dictoffset__ else None
     if issubclass(cls, dict):
         return Layout(MAP, True, _factory if cls is defaultdict else more)

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.converters import is_passed_on
+from oarlock.machine.encoding.mappings import MAPPINGS
 from oarlock.machine.encoding.places import Converter, Place
 from oarlock.machine.encoding.pydantic_models import fields_of, from_fields
 from oarlock.machine.encoding.spelling import NUMBERS, TIMES, number_in, sketch, spells
@@ -118,7 +119,7 @@ class LossSearch:
         if (record := place.record_of(loaded)) is not None:
             return (yield from self._record(value, record))
         form = loaded if again is ABSENT else again
-        if isinstance(stored, dict) and isinstance(form, dict):
+        if isinstance(stored, dict) and isinstance(form, MAPPINGS):
             return (yield from self._dictionary(value))
         if isinstance(stored, list | tuple) and isinstance(form, SEQUENCES):
             return (yield from self._collection(value))
@@ -301,7 +302,7 @@ def _fields_in(tree: Tree, loaded: Any) -> dict[Any, Any]:
 
 
 def _pairs_by_plain_key(again: dict[Any, Any], loaded: Any) -> dict[Any, tuple[Any, Any]]:
-    if not isinstance(loaded, dict) or len(loaded) != len(again):
+    if not isinstance(loaded, MAPPINGS) or len(loaded) != len(again):
         return dict.fromkeys(again, (ABSENT, ABSENT))
     if again.keys() == loaded.keys():  # The encoding of an `OrderedDict` may have another order.
         return dict(zip(loaded, loaded.items(), strict=True))

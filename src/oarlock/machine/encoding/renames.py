@@ -17,6 +17,7 @@ import msgspec
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.encoded import ObjectKey, decode_plain
 from oarlock.machine.encoding.former_names import DECLARATION, check_former_names
+from oarlock.machine.encoding.mappings import MAPPINGS, thawed
 from oarlock.machine.encoding.pydantic_models import encode_value, fields_of, is_model
 from oarlock.machine.encoding.records import Style, style_of
 from oarlock.machine.encoding.tags import SEQUENCES, TAG, alternative_for, is_default, named
@@ -112,7 +113,7 @@ def records_in(tree: Tree, value: Any) -> Iterator[tuple[Tree, Any]]:
             yield (own := own or tree), value
             fields = _renamed(own.record.read(value), own.record.current_keys)
             left += [(own.fields[key][1], each) for key, each in fields.items() if key in own.fields]
-        elif tree.kind is Kind.PAIRS and isinstance(value, dict):
+        elif tree.kind is Kind.PAIRS and isinstance(value, MAPPINGS):
             left += [(tree.inner[1], each) for each in value.values()]
         elif isinstance(value, SEQUENCES):
             left += zip(_item_trees(tree, value), value, strict=False)
@@ -139,6 +140,7 @@ class _Renamer:
     def visit(self, tree: Tree, value: Any) -> Any:
         if type(value) in ATOMS or not has_renames(tree):
             return value
+        value = thawed(value)
         if type(value) is msgspec.Raw:  # The `Tagger` has encoded a dictionary whose keys have tags.
             value = decode_plain(value)
         if tree.kind is Kind.CHOICE:

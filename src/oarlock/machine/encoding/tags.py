@@ -21,6 +21,7 @@ from uuid import UUID
 import msgspec
 
 from oarlock.machine.encoding.atoms import ATOMS
+from oarlock.machine.encoding.mappings import MAPPINGS, FrozenDict
 from oarlock.machine.encoding.pydantic_models import encode_value, fields_of, from_fields
 from oarlock.machine.encoding.records import Style
 from oarlock.machine.encoding.round_trip import is_plain
@@ -63,6 +64,9 @@ class Tagger:
         """Return a value with its tags. Raises `UnknownClass`."""
         if type(value) in ATOMS or not self._is_needed(tree):
             return value
+        if type(value) is FrozenDict:
+            form = self.visit(tree, items := dict(value))
+            return value if form is items else form
         return _VISITS[tree.kind](self, tree, value)
 
     def _is_needed(self, tree: Tree) -> bool:
@@ -85,7 +89,8 @@ class Tagger:
         return value if _same(items, value) and not isinstance(value, deque) else items
 
     def _pairs(self, tree: Tree, value: Any) -> Any:
-        if not isinstance(value, dict):
+        # compat-peer: 0.11 would ignore the tags inside what is annotated as `frozendict`.
+        if not isinstance(value, dict) or (tree.cls is FrozenDict and tree.native is not None):
             return value
         keys = list(map(self.visit, tree.inner[:1] * len(value), value))
         values = list(map(self.visit, tree.inner[1:] * len(value), value.values()))
@@ -165,7 +170,7 @@ class Tagger:
         name = (cls := type(value)).__name__
         if LITERALS.get(name) is cls:
             return {TAG: name, VALUE: value.isoformat() if cls is datetime else value}
-        if isinstance(value, dict):
+        if isinstance(value, MAPPINGS):
             if ATOMS.issuperset(map(type, value)) and TAG not in value:
                 return {key: self._any(tree, each) for key, each in value.items()}
             return {TAG: "dict", VALUE: [self._any(tree, each) for pair in value.items() for each in pair]}
@@ -232,7 +237,7 @@ def alternative_for(choice: Tree, value: Any) -> Tree | None:
     records = [by_class[base] for base in type(value).__mro__ if base in by_class and base is not object]
     if records:
         return records[0]
-    if isinstance(value, dict):
+    if isinstance(value, MAPPINGS):
         maps = [each for each in choice.inner if each.kind is Kind.PAIRS] or [
             each for each in choice.inner if each.kind is Kind.RECORD and not each.record.by_position
         ]

@@ -19,6 +19,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.machine.annotations import TYPE_CHECKING_ADVICE, alias_of, expanded, is_misread, value_of
+from oarlock.machine.encoding.mappings import MAPPINGS, FrozenDict
 from oarlock.machine.encoding.pydantic_models import from_fields
 from oarlock.machine.encoding.records import Record, Style, style_of
 
@@ -40,7 +41,7 @@ _UNKNOWN_TO_MSGSPEC = (
     collections.defaultdict,
 )
 _CONTAINERS: dict[Any, type] = {
-    **{each: each for each in (list, tuple, set, frozenset, dict, *_UNKNOWN_TO_MSGSPEC)},
+    **{each: each for each in (list, tuple, set, frozenset, dict, FrozenDict, *_UNKNOWN_TO_MSGSPEC)},
     **dict.fromkeys((abc.Collection, abc.Sequence, abc.MutableSequence), list),
     **dict.fromkeys((abc.Set, abc.MutableSet), set),
     **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
@@ -244,7 +245,7 @@ def _build(annotation: Any, records: dict[Any, Tree], *, opens_aliases: bool = T
 def _contents(annotation: Any, cls: type, arguments: tuple[Any, ...]) -> tuple[Kind, tuple[Any, ...]]:
     if cls is collections.Counter:
         return Kind.PAIRS, (*(arguments or (Any,))[:1], int | float)
-    if issubclass(cls, dict):
+    if issubclass(cls, MAPPINGS):
         return Kind.PAIRS, arguments if len(arguments) == 2 else (Any, Any)
     if cls is tuple and hasattr(annotation, "__args__") and arguments[1:] != (...,):
         return Kind.PLACES, arguments

@@ -32,6 +32,7 @@ from oarlock.machine.evolution.enums import (
 )
 from oarlock.machine.evolution.nodes import (
     ANY,
+    DICTIONARIES,
     ENUMS,
     Node,
     Types,
@@ -149,7 +150,7 @@ def _check_value(
     elif node.kind == "tuple" and len(value) != len(node.inner):
         yield Mismatch(Problem.REJECTED, f"a tuple has {len(node.inner)} items, not {len(value)}")
     elif node.inner:
-        items = [each for pair in value.items() for each in pair] if node.kind == "map" else value
+        items = [each for pair in value.items() for each in pair] if node.kind in DICTIONARIES else value
         left += item_values(items, inner_types(node, reader), inner_types(meant, writer))
     else:
         yield from _check_inside(value, node, meant, reader, writer, is_guess)
@@ -183,7 +184,7 @@ def _may_have_written(node: Node, value: Any, types: Types) -> bool:
     """Whether a plain value has the form, the keys and the discriminator of a union's alternative."""
     if alternative(value, node, types) is None:
         return False
-    if node.kind in ("list", "map") and types[node.inner[-1]].kind in ("bool", "int", "float", "str"):
+    if node.kind in ("list", *DICTIONARIES) and types[node.inner[-1]].kind in ("bool", "int", "float", "str"):
         return all(type(each) is not dict for _, each in keyed_items(value))
     if node.kind != "record":
         return True

@@ -13,10 +13,10 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.evolution.nodes import Node, Types
+from oarlock.machine.evolution.nodes import DICTIONARIES, Node, Types
 
 _CONTAINERS = frozenset([dict, list, tuple])
-_MAPS, _SEQUENCES = ("record", "map"), ("array", "list", "tuple")
+_MAPS, _SEQUENCES = ("record", *DICTIONARIES), ("array", "list", "tuple")
 _MAY_HAVE_FIELDS = frozenset([*_MAPS, *_SEQUENCES, "union", "any"])
 
 _Column = tuple[Iterable[Any], int]
@@ -68,7 +68,7 @@ def _columns_of(values: list[Any], node: Node) -> Iterable[_Column] | None:
             return None
         fields = zip(node.names, node.inner, strict=True)
         return [(_field(values, name), place) for name, place in fields if name in keys]
-    if node.kind == "map":
+    if node.kind in DICTIONARIES:
         items = chain.from_iterable(values), chain.from_iterable(map(dict.values, values))
         return zip(items, node.inner, strict=True) if len(node.inner) == len(items) else None
     if node.kind == "list":

@@ -44,7 +44,7 @@ class Node(msgspec.Struct, omit_defaults=True, dict=True):
 
     kind: str
     """"record", "array" (a record that is stored by position), "enum", "flag", "literal", "union", "list",
-    "tuple", "map", "any", or the name of a scalar."""
+    "tuple", "map", "frozendict", "any", or the name of a scalar."""
     inner: list[int] = []
     """The types of the fields, alternatives or items, as positions in the list."""
     names: list[str] = []
@@ -100,8 +100,9 @@ class Untranslatable(ValueError):
 
 ANY = Node("any")
 ENUMS = ("enum", "flag")
+DICTIONARIES = ("map", "frozendict")
 _PLAIN: dict[str, tuple[type, ...]] = {
-    **dict.fromkeys(("record", "map"), (dict,)),
+    **dict.fromkeys(("record", *DICTIONARIES), (dict,)),
     **dict.fromkeys(("array", "list", "tuple"), (list, tuple)),
     **dict.fromkeys(("enum", "literal", "flag"), (int, str, float, bool, type(None))),
     **{"none": (type(None),), "bool": (bool,), "int": (int,), "float": (int, float), "str": (str,)},
@@ -113,7 +114,7 @@ def tag_in(value: Any, node: Node, types: Types) -> str | None:
     if type(value) is not dict or type(name := value.get(TAG)) is not str:
         return None
     kinds = {types[each].kind for each in node.inner} if node.kind == "union" else {node.kind}
-    may_be_data = not kinds.isdisjoint(("map", "any")) and tagged_as(name, node, types) is None
+    may_be_data = not kinds.isdisjoint((*DICTIONARIES, "any")) and tagged_as(name, node, types) is None
     return None if may_be_data or kinds.isdisjoint(("record", "array")) else name
 
 

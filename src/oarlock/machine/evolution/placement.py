@@ -23,10 +23,11 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.encoding.details import Details
+from oarlock.machine.encoding.details import Details, by_position
 from oarlock.machine.encoding.encoded import Encoded, Step, tag_of
 from oarlock.machine.encoding.former_names import current_name, former_names, is_positional
 from oarlock.machine.encoding.graph import OBJECT, attributes, layout
+from oarlock.machine.encoding.mappings import FrozenDict, thawed
 from oarlock.machine.encoding.pydantic_models import encode_value, fields_of, is_model, is_serialized
 from oarlock.machine.encoding.tags import OPEN, TAG
 from oarlock.machine.encoding.unordered_checksum import unordered
@@ -63,6 +64,8 @@ def fits(details: Details, value: Any) -> bool:
     left = [(details, value)]
     while left:
         details, value = left.pop()
+        if type(value) is FrozenDict:
+            details, value = by_position(details), dict(value)
         if layout(type(value)).kind is OBJECT:
             inside, keys = attributes(value), _stored_names(value)
         else:
@@ -117,6 +120,7 @@ class _Slot(NamedTuple):
 
 def _place(level: _Level) -> list[_Level]:
     """Rewrite one level of details in place, and return the levels below it."""
+    level = _as_dict(level)
     details, value, raw, _ = level
     if not (details.inner or details.order):
         return []
@@ -136,6 +140,15 @@ def _place(level: _Level) -> list[_Level]:
         slots = _reorder(details, details.order, value, slots)
     details.inner = _inner(details, value, stored, slots)
     return _below(level, stored, slots)
+
+
+def _as_dict(level: _Level) -> _Level:
+    """Return the level of a value that is or was a `frozendict` like that of a `dict`."""
+    details, cls = level.details, type(level.value)
+    is_frozen = cls is FrozenDict or (cls is dict and details.frozen)
+    if is_frozen and (items := by_position(details)) is not details:  # It was annotated as `frozendict`.
+        details.inner, details.frozen = items.inner, False
+    return level._replace(value=thawed(level.value))
 
 
 def _below(level: _Level, stored: Encoded, slots: dict[int, _Slot]) -> list[_Level]:

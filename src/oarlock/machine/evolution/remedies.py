@@ -23,7 +23,7 @@ from oarlock.machine.encoding.type_tree import Kind, Tree
 from oarlock.machine.evolution.battery_types import BATTERIES, kind_of_value, with_batteries
 from oarlock.machine.evolution.defaults import changed_default
 from oarlock.machine.evolution.misfits import Misfit
-from oarlock.machine.evolution.nodes import Node, Types, field_names, is_listed
+from oarlock.machine.evolution.nodes import DICTIONARIES, Node, Types, field_names, is_listed
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.source_lines import default_of_field, default_of_parameter
 from oarlock.machine.evolution.translation import distinct
@@ -31,7 +31,7 @@ from oarlock.machine.versions import BUILT_IN, declared_by
 
 _RECORDS = ("record", "array")
 _FORMS = {
-    **dict.fromkeys(("record", "map"), "map"),
+    **dict.fromkeys(("record", *DICTIONARIES), "map"),
     **dict.fromkeys(("array", "list", "tuple"), "array"),
 }
 """The kinds of types that are stored as containers."""

@@ -30,11 +30,19 @@ from oarlock.machine.evolution.defaults import (
     wrapped_default,
 )
 from oarlock.machine.evolution.enums import hidden_enums, hidden_renumbering, keeps_members, member_value
-from oarlock.machine.evolution.nodes import Node, Types, Untranslatable, alternative, field_names, is_listed
+from oarlock.machine.evolution.nodes import (
+    DICTIONARIES,
+    Node,
+    Types,
+    Untranslatable,
+    alternative,
+    field_names,
+    is_listed,
+)
 from oarlock.machine.evolution.swapped_aliases import swap_between
 
 _RECORDS, _ENUMS = ("record", "array"), ("enum", "flag")
-_MAPS, _ARRAYS = ("record", "map"), ("array", "list", "tuple")
+_MAPS, _ARRAYS = ("record", *DICTIONARIES), ("array", "list", "tuple")
 _EMPTY = tuple(map(encode_value, (None, [], {})))
 
 
@@ -179,7 +187,7 @@ class Translation:
         elif meant.kind in _MAPS and node.kind in _MAPS:
             for name in meant.names + node.names:
                 yield _field(meant, name, self._writer), _field(node, name, self._reader)
-            if meant.kind == node.kind:
+            if "record" not in (meant.kind, node.kind):
                 yield from (self._item_types(meant, node, position) for position in (0, 1))
         elif meant.kind in _ARRAYS and node.kind in _ARRAYS:
             count = max(len(meant.inner), len(node.inner))
@@ -248,7 +256,7 @@ class Translation:
             details.inner = {position: each for position, (_, each) in below.items()}
         pieces: list[_Value | bytes | Raw] = [header(len(stored.items), is_map=stored.is_map)]
         names = {position: name for name, position in stored.names.items()}
-        is_uniform = meant.kind == node.kind and meant.kind in ("list", "map")
+        is_uniform = meant.kind == node.kind and meant.kind in ("list", *DICTIONARIES)
         alternating = [self._item_types(meant, node, position) for position in (0, 1)]
         for position, item in enumerate(stored.items):
             if is_uniform:
@@ -360,7 +368,7 @@ def _classes(node: Node, types: Types) -> dict[str, Node]:
 
 def _field(node: Node, name: str, types: Types) -> Node:
     """Return the type of a record's field, or of a dictionary's values."""
-    if node.kind == "map":
+    if node.kind in DICTIONARIES:
         return _item(node, 1, types)
     return types[node.inner[node.names.index(name)]] if name in node.names else _ANY
 

@@ -95,6 +95,7 @@ class SliceCheck:
                 of_state=True,
                 classes=self._classes,
                 sharing=self._sharing,
+                frozendicts=True,
             )
             if is_slice and (own := _details_at(details, path)) and own.classes:
                 raise Indivisible  # The slices of a set have no details of their own.

@@ -36,6 +36,7 @@ from oarlock.machine.encoding.graph import (
     layout,
 )
 from oarlock.machine.encoding.incremental import FrozenState, freeze
+from oarlock.machine.encoding.mappings import FrozenDict
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.renames import rename_to_stored_keys
 from oarlock.machine.encoding.scalar_classes import Scalars
@@ -348,7 +349,9 @@ class StateWriter:
             if not detailed:
                 return decoded
             proof = self._prove(state, inspection)
-            details = proof.details if proof else self._details_of(state, decoded, classes=classes)
+            details = (
+                proof.details if proof else self._details_of(inspection, state, decoded, classes=classes)
+            )
             stored = None if details is None else msgspec.Raw(encode_value(details))
             return with_details(decoded, details, as_0_3=not inspection.tags)
 
@@ -364,9 +367,16 @@ class StateWriter:
             found, comparison = self._differences(twin)
         return _Restored(twin, found, comparison, stored)
 
-    def _details_of(self, value: Any, decoded: Any, *, classes: Scalars) -> Details | None:
+    def _details_of(
+        self, inspection: Inspection, value: Any, decoded: Any, *, classes: Scalars
+    ) -> Details | None:
         return details_of(
-            value, decoded, containers=self.methods.codec.is_extended, of_state=True, classes=classes
+            value,
+            decoded,
+            containers=self.methods.codec.is_extended,
+            of_state=True,
+            classes=classes,
+            frozendicts=inspection.drop is not None,  # compat-data: 0.11, whose checksums see a `dict`
         )
 
     def _differences(self, twin: Any) -> tuple[list[Difference], Comparison]:
@@ -389,6 +399,8 @@ class StateWriter:
     def _omit(self, found: Iterable[Difference], inspection: Inspection) -> None:
         methods = self.methods
         for each in found:
+            if inspection.drop is None and each.classes == (FrozenDict, dict):
+                continue  # A snapshot keeps that class: see `_details_of`.
             path = each.path.removeprefix(methods.path).lstrip(".")
             is_plain = methods.derived is not None and methods.derived.lacks_annotation(path)
             remedy = advice.for_omission(methods.machine, path, needs_annotation=is_plain)
@@ -470,7 +482,7 @@ class StateWriter:
 
         def differences() -> list[Difference]:
             # The search takes one item at a time, because items must not share objects.
-            details = map(partial(self._details_of, classes=inspection.classes), items, decoded)
+            details = map(partial(self._details_of, inspection, classes=inspection.classes), items, decoded)
             self._add_details(first, details, decoded, inspection)
             return comparison.differences(items, decoded, path)
 
@@ -480,7 +492,11 @@ class StateWriter:
         kept = msgspec.structs.astuple(self._reader.decode_kept(batch.header + batch.encoded))[-1]
         if not inspection.exact:  # compat-data: 0.6
             kept = [
-                *map(with_details, kept, map(partial(self._details_of, classes=Scalars.ALL), items, kept))
+                *map(
+                    with_details,
+                    kept,
+                    map(partial(self._details_of, inspection, classes=Scalars.ALL), items, kept),
+                )
             ]
             return found if Comparison(of_state=True).differences(items, kept) else _needing_upgrade(found)
         comparison.rewind(seen)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from importlib.util import find_spec
 from typing import Annotated, Any
 
+from oarlock.machine.encoding.mappings import MAPPINGS
 from oarlock.machine.encoding.model_fields import metadata_of
 from oarlock.machine.encoding.records import Style
 from oarlock.machine.encoding.tags import SEQUENCES, alternative_for
@@ -122,7 +123,7 @@ def _inside(tree: Tree, value: Any) -> Iterator[tuple[Tree, Any]]:
     elif tree.kind is Kind.RECORD:
         fields = tree.record.read(value)
         yield from ((inner, fields[key]) for key, (_, inner) in tree.fields.items() if key in fields)
-    elif tree.kind is Kind.PAIRS and isinstance(value, dict):
+    elif tree.kind is Kind.PAIRS and isinstance(value, MAPPINGS):
         yield from ((tree.inner[0], key) for key in value)
         yield from ((tree.inner[1], each) for each in value.values())
     elif tree.kind in (Kind.ITEMS, Kind.PLACES) and isinstance(value, SEQUENCES):

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.graph import LEAF, OBJECT, Comparison, Difference, attributes, layout
+from oarlock.machine.encoding.mappings import FrozenDict, thawed
 from oarlock.machine.encoding.pydantic_models import encode_value, is_model
 from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.records import Style, style_of
@@ -100,6 +101,10 @@ class Conversions:
     def unlisted(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         if type(given) in ATOMS and type(given) is type(received) and given == received:
             return iter(())
+        if self._is_result or self._strict:
+            given, received = thawed(given), thawed(received)
+        elif type(received) is FrozenDict:  # compat-data: 0.11. What a battery refuses must never change.
+            return iter(_compared(given, received, place))
         return _RULES[tree.kind](self, tree, plain_row(given), received, place)
 
     def _lossy(self, changes: list[Change]) -> list[Change]:

@@ -16,6 +16,7 @@ from typing import Any
 from uuid import UUID
 
 from oarlock.machine.encoding.atoms import FLOAT_INTEGER_MAX
+from oarlock.machine.encoding.mappings import FrozenDict
 from oarlock.machine.encoding.records import Style
 from oarlock.machine.encoding.renames import has_renames
 from oarlock.machine.encoding.round_trip import is_plain
@@ -49,6 +50,8 @@ def _test(tree: Tree, records: dict[Tree, Test]) -> Test | None:
         return is_plain
     if tree.kind is Kind.RECORD:
         return records.get(tree) or _record_test(tree, records)
+    if tree.cls is FrozenDict:
+        return _never
     tests = [_test(each, records) for each in tree.inner]
     if not any(tests) and tree.kind is not Kind.PAIRS:
         return None

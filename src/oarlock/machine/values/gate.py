@@ -307,10 +307,11 @@ class Gate:
         return value
 
     def _with_details(self, value: Any, passed: Passed, wanted: bool) -> Passed:
-        if (
-            not wanted
-            or (details := details_of(value, passed.received, containers=self.codec.is_extended)) is None
-        ):
+        if not wanted:
+            return passed
+        containers, frozendicts = self.codec.is_extended, self._boundary is not Boundary.ITEM
+        details = details_of(value, passed.received, containers=containers, frozendicts=frozendicts)
+        if details is None:
             return passed
         received = with_details(passed.received, details, trusted=self._is_trusted)
         return replace(passed, received=received, details=details)

@@ -9,11 +9,12 @@ from typing import Any
 
 from oarlock.machine.encoding.converters import has_converter, is_converter
 from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.mappings import FrozenDict, thawed
 from oarlock.machine.encoding.records import Style, style_of
 from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
 
 _ANY = tree_of(Any)
-_CONTAINERS = (dict, list, tuple)
+_CONTAINERS = (dict, FrozenDict, list, tuple)
 _tree_of: Callable[[Any], Tree] = lru_cache(maxsize=1024)(tree_of)
 
 
@@ -28,6 +29,7 @@ def unknown_keys(
     """
     if not isinstance(given, _CONTAINERS):
         return
+    given, built = thawed(given), thawed(built)
     tree = _alternative(tree, built)
     if style_of(type(built)) and type(built) is not tree.cls:
         tree = _tree_of(type(built))

@@ -17,7 +17,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.library.named.client.json_values import Pairs, Plain
 from oarlock.machine.encoding.tags import OPEN, TAG
-from oarlock.machine.evolution.nodes import Node, Types, alternative, tagged_as
+from oarlock.machine.evolution.nodes import DICTIONARIES, Node, Types, alternative, tagged_as
 
 _SCALARS: dict[str, Any] = {
     "none": type(None),
@@ -90,7 +90,7 @@ def _misfits(value: Any, node: Node, types: Types, place: str) -> Iterator[str]:
     """Yield why a value is not of a described type."""
     if node.kind == "any":
         return
-    if isinstance(value, Pairs) and value and value[0][0] == TAG and node.kind != "map":
+    if isinstance(value, Pairs) and value and value[0][0] == TAG and node.kind not in DICTIONARIES:
         if (tagged := tagged_as(name := str(value[0][1]), node, types)) is None:
             yield f"{place} names the class {name!r:.50}, which no stored value has"
         elif not name.endswith(OPEN):
@@ -99,7 +99,7 @@ def _misfits(value: Any, node: Node, types: Types, place: str) -> Iterator[str]:
         yield from _union_misfits(value, node, types, place)
     elif node.kind in ("record", "array"):
         yield from _field_misfits(value, node, types, place)
-    elif node.kind in ("map", "list", "tuple"):
+    elif node.kind in (*DICTIONARIES, "list", "tuple"):
         yield from _item_misfits(value, node, types, place)
     elif node.kind in ("enum", "literal"):
         if not any(type(value) is type(each) and value == each for each in node.values):
@@ -140,12 +140,12 @@ def _field_misfits(value: Any, node: Node, types: Types, place: str) -> Iterator
 
 
 def _item_misfits(value: Any, node: Node, types: Types, place: str) -> Iterator[str]:
-    expected = Pairs() if node.kind == "map" else []
+    expected = Pairs() if node.kind in DICTIONARIES else []
     if type(value) is not type(expected):
         yield f"{place} is {_words([value])}, and has to be {_words([expected])}"
     elif node.kind == "tuple" and len(value) != len(node.inner):
         yield f"{place} has {len(value)} items, and needs {len(node.inner)}"
-    elif node.kind == "map":
+    elif node.kind in DICTIONARIES:
         for key, each in value:
             yield from _misfits(key, types[node.inner[0]], types, f"a key of {place}")
             yield from _misfits(each, types[node.inner[1]], types, f"{place}[{key!r:.50}]")
