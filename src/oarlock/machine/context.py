@@ -30,6 +30,11 @@ def note_context(machine: type) -> None:
     _defined_in[machine] = untraced_context()
 
 
+def context_of_definition(machine: type) -> Context:
+    """Return the context of a class statement."""
+    return _defined_in.get(machine, Context())
+
+
 def untraced_context() -> Context:
     """Return a copy of the current context without OpenTelemetry's, for work that outlasts the caller."""
     context = Context()
@@ -51,7 +56,7 @@ class FixedContext:
     """
 
     def __init__(self, machine: type) -> None:
-        self._sources: list[Context] = [_defined_in.get(machine, Context())]
+        self._sources: list[Context] = [context_of_definition(machine)]
         self.adopt_current()
 
     def adopt_current(self) -> None:

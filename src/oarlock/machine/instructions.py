@@ -8,7 +8,7 @@ from types import CodeType
 from typing import NamedTuple
 
 _FILLERS = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "TO_BOOL")
-_LOADS_OF_NAMES = ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR", "LOAD_SUPER_ATTR", "LOAD_FAST")
+_LOADS_OF_NAMES = ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR", "LOAD_SUPER_ATTR", "LOAD_FAST", "LOAD_NAME")
 
 type Place = tuple[int, int]
 """A line and a column."""

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import importlib
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from typing import Any
 
 import pytest
@@ -15,6 +17,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sess
 
 import oarlock
 import oarlock.sync
+from oarlock.library.context.caller import ELSEWHERE, CallerVariables
+from oarlock.library.remote.state_guard import hide_state
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sqlalchemy import engine
 from tests.library.remote.office import Members
@@ -129,6 +133,7 @@ def reads_of(caller: Any, query: Any, *arguments: Any) -> list[Callable[[], Awai
     ]
 
 
+@pytest.mark.slow
 async def test_a_read_has_the_variable_or_is_refused(members: Members, setup: Setup, kind: Any) -> None:
     last = await members.start("abc", kind)
     await fill(last, kind)
@@ -209,3 +214,37 @@ async def test_a_slow_query_has_the_variable_in_its_thread(members: Members) -> 
     await members.until_waiting(1)
     await replica.submit(OrmOffice.add, "bob", "bob-2")
     assert await waiting == (["bob-1", "bob-2"], "oarlock-query")
+
+
+MODULE = f"""
+import oarlock
+from {__name__} import TENANT
+{{}}
+class Configured(oarlock.StateMachine):
+    @oarlock.query
+    def invoices(self) -> str | None:
+        return TENANT.get()
+"""
+
+
+@pytest.mark.parametrize("sets_it", [True, False])
+def test_only_the_value_that_the_module_itself_sets_is_known_to_every_process(
+    sets_it: bool, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "configured.py").write_text(MODULE.format('TENANT.set("main")' if sets_it else ""))
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def request() -> None:
+        TENANT.set("ann")
+        kind = importlib.import_module("configured").Configured
+        hide_state(machine := kind())  # A client does that.
+        if sets_it:
+            CallerVariables().check(machine, kind.invoices, ELSEWHERE)
+            TENANT.set("ann")
+        with pytest.raises(oarlock.UsageError, match=REFUSAL):
+            CallerVariables().check(machine, kind.invoices, ELSEWHERE)
+
+    try:
+        copy_context().run(request)
+    finally:
+        del sys.modules["configured"]

@@ -11,11 +11,13 @@ from functools import wraps
 from typing import Any
 
 import pytest
+from flask import Flask, current_app, g
 from sqlalchemy import event, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from werkzeug.local import LocalProxy
 
 import oarlock
+from oarlock.flask import FlaskMachine
 from oarlock.library.context.caller import CallerVariables
 from oarlock.library.context.reads import variables_of
 from oarlock.machine.declare import queries_of
@@ -260,7 +262,7 @@ class Shop(oarlock.StateMachine):
 def test_a_query_inherits_what_it_reads_without_having_set_it(query: Any) -> None:
     expected = {"sets": ((TENANT,), ()), "ignores": ((), ())}
     word = query.__name__.partition("_")[0]
-    assert variables_of(Shop(), query) == expected.get(word, ((TENANT,), (TENANT,)))
+    assert variables_of(Shop(), query)[:2] == expected.get(word, ((TENANT,), (TENANT,)))
 
 
 def test_a_variable_is_found_in_a_module_in_a_part_and_in_an_override() -> None:
@@ -358,3 +360,24 @@ def test_a_listener_counts_once_it_is_registered_and_only_for_the_orm(
     finally:
         event.remove(target, name, listener)
     assert inheriting() == []
+
+
+def test_the_listeners_of_each_new_session_cause_no_new_analysis() -> None:
+    variables, notes, sessions, found = CallerVariables(), Notes(), [Session() for _ in range(4)], []
+    for session in sessions:
+        event.listen(session, "do_orm_execute", lambda state: None)
+        found.append(variables.of(notes, Notes.with_orm))
+    assert found[-1] is found[-2]
+
+
+class Site(FlaskMachine):
+    def create_app(self) -> Flask:
+        raise AssertionError("the analysis runs nothing")
+
+    @oarlock.query
+    def title(self) -> Any:
+        return current_app.config["TITLE"], g.get("user"), TENANT.get()
+
+
+def test_the_variables_behind_the_proxies_of_flask_do_not_count() -> None:
+    assert variables_of(Site(), Site.title).used == (TENANT,)

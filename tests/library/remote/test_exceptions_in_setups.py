@@ -13,7 +13,7 @@ from tests.library.remote.test_exceptions import EXCEPTIONS, described
 from tests.setups.marks import plain_only
 from tests.setups.setup import Setup
 
-pytestmark = pytest.mark.setups(sqlite=True)
+pytestmark = [pytest.mark.setups(sqlite=True), pytest.mark.slow]
 
 # A remote client only rebuilds the classes that the module of the state machine has by name.
 Batch, Declined, Frozen = test_exceptions.Batch, test_exceptions.Declined, test_exceptions.Frozen

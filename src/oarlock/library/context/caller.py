@@ -14,13 +14,12 @@ from functools import lru_cache
 from typing import Any, cast
 
 from oarlock.errors import UsageError
-from oarlock.library.context.listeners import registry
+from oarlock.library.context.listeners import ReadListeners
 from oarlock.library.context.reads import Variables, variables_of
 from oarlock.machine.analysis.contents import is_known_library
 
 _OF_CALLS = ("oarlock_inline", "oarlock_claim")
 """The variables that Oarlock itself leaves in the context of a caller."""
-_NO_VARIABLES = Variables((), ())
 
 ELSEWHERE = "the member runs in another process"
 FORWARDED = "this member stands by, and forwards its queries to another build"
@@ -30,8 +29,9 @@ class CallerVariables:
     """Knows which context variables the queries of one state machine and its parts read. Thread-safe."""
 
     def __init__(self) -> None:
-        self._known: dict[object, tuple[object, Variables]] = {}
-        """The variables of each query, with the `_program_state` in which they were found."""
+        self._known: dict[object, tuple[int, object, Variables]] = {}
+        """The variables of each query, with the number of modules and the listeners at that time."""
+        self._listeners = ReadListeners()
 
     def check(
         self, machine: object, query: Callable[..., Any], why: str, context: Context | None = None
@@ -42,16 +42,17 @@ class CallerVariables:
             why: `ELSEWHERE` or `FORWARDED`.
             context: That of the caller, unless it is the current one.
         """
-        if _is_built_in(cast(Hashable, type(machine))):
-            return
         context = copy_context() if context is None else context
         for variable, value in context.items():
             if type(value) is not decimal.Context and variable.name not in _OF_CALLS:
                 break
         else:
             return  # Most programs set no variable, and need no analysis.
-        for variable in self.of(machine, query).inherited:
-            if _is_set(variable, context):
+        if _is_built_in(cast(Hashable, type(machine))):
+            return
+        found = self.of(machine, query)
+        for variable in found.inherited:
+            if _is_lost(variable, context, found.everywhere):
                 raise UsageError(
                     f"{type(machine).__name__}.{query.__name__} was not run, because it or an ORM listener "
                     f"reads the context variable {variable.name!r}, whose value cannot follow the call: "
@@ -66,11 +67,16 @@ class CallerVariables:
     def of(self, machine: object, query: Callable[..., Any]) -> Variables:
         """Return the variables of the method that answers a query, which may be an override."""
         key = type(machine), query
-        state, variables = self._known.get(key, (None, _NO_VARIABLES))
-        if state == (now := _program_state()):
-            return variables
+        if (known := self._known.get(key)) is not None:
+            modules, listeners, variables = known
+            # An import or a new listener can add to the code of a query.
+            if modules == len(sys.modules) and (
+                not variables.uses_orm or listeners == self._listeners.code()
+            ):
+                return variables
+        modules, listeners = len(sys.modules), self._listeners.code()
         variables = variables_of(machine, getattr(type(machine), query.__name__))
-        self._known[key] = now, variables
+        self._known[key] = modules, listeners, variables
         return variables
 
 
@@ -107,13 +113,11 @@ def _is_built_in(cls: Any) -> bool:
     return all(is_known_library(each.__module__) for each in cls.__mro__)
 
 
-def _program_state() -> object:
-    """Return a value that changes with each import and each new listener, which can add to a query's code."""
-    listeners = registry()
-    try:
-        return len(sys.modules), len(listeners), next(reversed(listeners), None)
-    except RuntimeError:  # Another thread has just added one.
-        return object()
+def _is_lost(variable: ContextVar[Any], context: Context, everywhere: dict[ContextVar[Any], object]) -> bool:
+    """Whether a caller has given a variable a value that another process lacks."""
+    if variable in everywhere:
+        return variable in context and not _is_same(context[variable], everywhere[variable])
+    return _is_set(variable, context)
 
 
 def _is_set(variable: ContextVar[Any], context: Context) -> bool:
@@ -121,8 +125,10 @@ def _is_set(variable: ContextVar[Any], context: Context) -> bool:
     if variable not in context:
         return False
     try:
-        value, default = context[variable], Context().run(variable.get)
+        return not _is_same(context[variable], Context().run(variable.get))
     except LookupError:
         return True
-    is_comparable = type(value) is type(default) and type(value) in (str, int)
-    return value != default if is_comparable else value is not default
+
+
+def _is_same(value: object, other: object) -> bool:
+    return value is other or (type(value) is type(other) and type(value) in (str, int) and value == other)

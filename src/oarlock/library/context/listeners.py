@@ -7,7 +7,20 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Container, Iterator
+from functools import partial
 from typing import Any
+
+_EVENTS_OF_READS = frozenset(
+    [
+        "do_orm_execute",
+        "before_compile",
+        "before_execute",
+        "after_begin",
+        "load",
+        "refresh",
+        "loaded_as_persistent",
+    ]
+)
 
 
 def registry() -> dict[Any, Any]:
@@ -20,6 +33,30 @@ def listeners_on(events: Container[str]) -> Iterator[tuple[str, Any]]:
     for key, collections in registry().copy().items():
         for reference in collections.copy().values() if key[1] in events else ():
             yield key[1], unwrapped(reference())
+
+
+def listeners_of_reads() -> list[Any]:
+    """Return the listeners that a query may call, except for those of SQLAlchemy and Oarlock."""
+    return [each for _, each in listeners_on(_EVENTS_OF_READS) if not is_from(each, "sqlalchemy", "oarlock")]
+
+
+class ReadListeners:
+    """Tells cheaply whether `listeners_of_reads` has other code, although each session may add listeners."""
+
+    def __init__(self) -> None:
+        self._latest: tuple[object, set[object]] = None, set()
+
+    def code(self) -> set[object]:
+        table, (known, code) = registry(), self._latest
+        try:
+            state: object = len(table), next(reversed(table), None)
+        except RuntimeError:  # Another thread has just added one.
+            state = object()
+        if state != known:
+            listeners = (each.func if isinstance(each, partial) else each for each in listeners_of_reads())
+            code = {getattr(each, "__code__", type(each)) for each in listeners}
+            self._latest = state, code
+        return code
 
 
 def unwrapped(listener: Any) -> Any:

@@ -14,28 +14,19 @@ from itertools import islice
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple, get_args, get_origin
 
-from oarlock.library.context.listeners import listeners_on
+from oarlock.library.context.listeners import listeners_of_reads
 from oarlock.library.context.settings import Names, sets_before_reading
 from oarlock.machine.analysis.contents import Program, globals_of, is_machine, owner_of, walk
 from oarlock.machine.analysis.reach import Reach
 from oarlock.machine.analysis.uses import attributes_of, codes_in, names_in
 from oarlock.machine.annotations import attribute_hints, type_hints
+from oarlock.machine.context import context_of_definition
 from oarlock.machine.declare import kind_of
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.instructions import mentions_in
 from oarlock.machine.parts import by_prefix
 
-_EVENTS_OF_READS = frozenset(
-    [
-        "do_orm_execute",
-        "before_compile",
-        "before_execute",
-        "after_begin",
-        "load",
-        "refresh",
-        "loaded_as_persistent",
-    ]
-)
 _ORMS = ("sqlalchemy", "sqlmodel")
 _OF_CONTAINERS = frozenset(name for each in (dict, list, set, str) for name in dir(each))
 _VALUES_MAX = 1000
@@ -48,6 +39,9 @@ class Variables(NamedTuple):
     used: tuple[ContextVar[Any], ...]
     inherited: tuple[ContextVar[Any], ...]
     """Those that it may read before it has set them."""
+    uses_orm: bool
+    everywhere: dict[ContextVar[Any], object]
+    """The values that the module of the class gives them in every process that imports it."""
 
 
 def variables_of(machine: object, query: Callable[..., Any]) -> Variables:
@@ -55,7 +49,7 @@ def variables_of(machine: object, query: Callable[..., Any]) -> Variables:
     machines = [*by_prefix(machine).values()] if is_machine(machine) else [machine]
     program = Program(base for each in machines for base in type(each).__mro__)
     own = _Code(program, [query], machines)
-    listeners = [each for _, each in listeners_on(_EVENTS_OF_READS)] if own.uses_orm() else []
+    listeners = listeners_of_reads() if (uses_orm := own.uses_orm()) else []
     of_listeners = _Code(program, listeners, []).variables() if listeners else {}
     found = {variable: Names(set(), set()) for variable in of_listeners} | own.variables()
     inherited = [
@@ -63,7 +57,28 @@ def variables_of(machine: object, query: Callable[..., Any]) -> Variables:
         for variable, names in found.items()
         if not sets_before_reading(query, own.functions, names, has_listener=variable in of_listeners)
     ]
-    return Variables((*found,), (*inherited,))
+    return Variables((*found,), (*inherited,), uses_orm, _values_of_import(type(machine), inherited))
+
+
+def _values_of_import(cls: type, variables: list[ContextVar[Any]]) -> dict[ContextVar[Any], object]:
+    """Return the values that a module sets above a class. Any other may be that of an importing request."""
+    cls = next((each for each in cls.__mro__ if "__firstlineno__" in vars(each)), cls)  # See `hide_state`.
+    context, scope = context_of_definition(cls), globals_of(sys.modules.get(cls.__module__))
+    if "<locals>" in cls.__qualname__ or not any(each in context for each in variables):
+        return {}
+    try:
+        mentions = mentions_in(scope["__loader__"].get_code(scope["__name__"]))
+    except Exception:  # Not every module has a loader that can do this.
+        return {}
+    above = [
+        each
+        for each in mentions
+        if each.place[0] < vars(cls).get("__firstlineno__", 0) and not each.is_conditional
+    ]
+    named = [scope.get(each.name) for each in above if each.attribute == "set"]
+    return {
+        each: context[each] for each in variables if each in context and any(each is one for one in named)
+    }
 
 
 class _Code:
@@ -184,8 +199,9 @@ def _classes_around(program: Program, machines: list[Any]) -> list[type]:
         left += [get_origin(hint), *get_args(hint)]
         if issubclass(type(hint), type) and program.has(hint.__module__):
             classes.append(hint)
-            left += [*hint.__mro__, *attribute_hints(hint).values()]
-            left += () if hint in bases else type.__subclasses__(hint)
+            left += [*hint.__mro__, *(() if hint in bases else type.__subclasses__(hint))]
+            with suppress(Exception):  # An annotation can be any expression.
+                left += attribute_hints(hint).values()
     return classes
 
 

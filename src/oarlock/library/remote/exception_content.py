@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, MemberDescriptorType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed, OarlockError
 from oarlock.library.remote.wire_names import pinned_class, pinned_module
@@ -112,7 +112,7 @@ def validation_error() -> Any:
 
 def _build(kind: Any, arguments: list[Any], attributes: dict[str, Any]) -> Exception:
     """Create an exception without running any code of the application."""
-    error: Exception
+    error: Any
     if issubclass(kind, BaseExceptionGroup):
         message, places, *members = attributes[ITEMS]
         error = ExceptionGroup.__new__(kind, message, members)
@@ -134,7 +134,7 @@ def _build(kind: Any, arguments: list[Any], attributes: dict[str, Any]) -> Excep
             vars(error)[name] = value
     if isinstance(error, ChangeRefused):
         error.reason = ChangeReason(error.reason)
-    return error
+    return cast(Exception, error)
 
 
 def _slots_of(cls: type) -> dict[str, Any]:

@@ -48,7 +48,8 @@ def _defined_exception(module: str, name: str) -> type | None:
     """Find the latest exception class that a function has defined with this name."""
     kinds: list[type] = [Exception]
     for kind in kinds:
-        kinds += [each for each in type.__subclasses__(kind) if _first_exception_base(each) is kind]
+        children: list[type] = type.__subclasses__(kind)
+        kinds += [each for each in children if _first_exception_base(each) is kind]
     return next(
         (each for each in kinds[::-1] if each.__qualname__ == name and module_of(each) == module), None
     )
