@@ -150,6 +150,9 @@ class Order:
     id: str = ""
     is_paid: bool = False
 
+    def __post_init__(self) -> None:
+        """Without this, the constructor would not call that of a subclass."""
+
 
 class Logged(Order):
     def __post_init__(self) -> None:
@@ -203,6 +206,66 @@ class FromInitVar:
         self.id = item or new_id()
 
 
+@dataclass
+class Stamped(Order):
+    id: str | None = None
+
+
+class IfNone(Stamped):
+    def __post_init__(self) -> None:
+        if self.id is None:
+            self.id = new_id()
+
+
+class UnlessGiven(Stamped):
+    def __post_init__(self) -> None:
+        self.id = self.id if self.id is not None else new_id()
+
+
+class IfKeyIsMissing(Model):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def fill(cls, data: Any) -> Any:
+        if isinstance(data, dict) and "id" not in data:
+            data["id"] = new_id()
+        return data
+
+
+class OnlyIfGiven(Stamped):
+    def __post_init__(self) -> None:
+        if self.id is not None:
+            self.id = min(self.id, new_id())
+
+
+class NoneStays(Stamped):
+    def __post_init__(self) -> None:
+        self.id = None if self.id is None else min(self.id, new_id())
+
+
+class DefaultIsNotNone(Order):
+    def __post_init__(self) -> None:
+        if self.id is None:
+            self.id = new_id()
+
+
+DRAWS = False
+
+
+class OnlyIfEnabled(Order):
+    def __post_init__(self) -> None:
+        if DRAWS:
+            self.id = new_id()
+
+
+@dataclass
+class OnlyIfAsked(Order):
+    fresh: InitVar[bool] = False
+
+    def __post_init__(self, fresh: bool) -> None:
+        if fresh:
+            self.id = new_id()
+
+
 Built: Any = None
 
 
@@ -226,8 +289,10 @@ class Unpacks(oarlock.StateMachine):
 
 DRAWING = [Guarded, Inherited, Frozen, Struct, Attrs, Converted]
 DRAWING += [PostInit, After, Before, Merged, ValidatesDefault, WithAnnotated]
+DRAWING += [IfNone, UnlessGiven, IfKeyIsMissing]
 HARMLESS = [SkipsDefault, Stopwatch, Logged, NoField, OnlyIfPaid, ReturnsEarly, Otherwise]
 HARMLESS += [FromOtherField, Overrides, FromInitVar]
+HARMLESS += [OnlyIfGiven, NoneStays, DefaultIsNotNone, OnlyIfEnabled, OnlyIfAsked]
 
 
 def assert_is_only_warned_of(machine: oarlock.StateMachine) -> None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection, Iterator
-from inspect import getattr_static
+from inspect import Parameter, getattr_static
 from types import FunctionType
 from typing import Any, NamedTuple
 
-from oarlock.machine.analysis.uses import CONSTRUCTORS, RESULT, stores_in
+from oarlock.machine.analysis.uses import CONSTRUCTORS, RESULT, Condition, stores_in
+from oarlock.machine.annotations import signature_of
+from oarlock.machine.encoding.atoms import ATOMS
 
 
 class Hook(NamedTuple):
@@ -27,14 +29,23 @@ class Hook(NamedTuple):
         Args:
             function: The hook without its decorators.
         """
-        wanted, members = {*omitted} & {*self.fills}, {*dir(cls), *field_names(cls)} - {*dir(object)}
+        wanted = {*omitted} & {*self.fills}
         lines: set[int] = set()
         for store in stores_in(function.__code__):
             filled = wanted if self.returns_field and RESULT in store.targets else wanted & store.targets
-            # As in `if self.is_paid: self.paid_at = now()`, another field may keep the value out.
-            if filled and members.isdisjoint(store.conditions - filled):
+            if any(all(self._holds(each, cls, field) for each in store.conditions) for field in filled):
                 lines |= store.lines
         return frozenset(lines)
+
+    def _holds(self, condition: Condition, cls: type, field: str) -> bool:
+        """Whether leaving a field out surely meets a condition. Anything else may keep the value out."""
+        if condition.kind == "other" or condition.subject not in (field, "" if self.returns_field else field):
+            return False
+        if condition.kind == "absent":
+            return True
+        parameter = signature_of(cls).parameters.get(field)
+        default = Parameter.empty if parameter is None else parameter.default
+        return default is None or (condition.kind == "false" and type(default) in ATOMS and not default)
 
 
 def field_names(cls: type) -> list[str]:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from contextlib import suppress
 from itertools import pairwise
 from types import CodeType, FunctionType, ModuleType, TracebackType
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from oarlock.machine.analysis.contents import is_fixed, items_of
 from oarlock.machine.annotations import signature_of
@@ -138,6 +138,15 @@ def _names_of(step: dis.Instruction) -> list[str]:
     return [step.argval] if type(step.argval) is str and step.opname not in _CONSTANTS else []
 
 
+class Condition(NamedTuple):
+    """What has to hold for a statement to run."""
+
+    kind: Literal["false", "none", "absent", "other"]
+    """That the subject is false, is None, or is a key that a dictionary lacks; or anything else."""
+    subject: str = ""
+    """An attribute or a literal key, or "" for a local variable."""
+
+
 class Store(NamedTuple):
     """A statement that keeps a value."""
 
@@ -145,8 +154,8 @@ class Store(NamedTuple):
     """Attributes, literal keys, and `RESULT`."""
     lines: set[int]
     """The lines that compute the value, also by way of local variables."""
-    conditions: set[str]
-    """The attributes and literal strings in the tests that decide whether those lines run."""
+    conditions: set[Condition]
+    """What decides whether those lines run."""
 
 
 def stores_in(code: CodeType) -> Iterator[Store]:
@@ -158,7 +167,7 @@ def stores_in(code: CodeType) -> Iterator[Store]:
         for earlier in pieces[: number + 1]:
             for at, test in enumerate(earlier):
                 if _is_condition(test) and (earlier is piece or _decides(test, piece[0], steps)):
-                    store.conditions.update(_labels_in(earlier[:at]))
+                    store.conditions.update(_conditions_of(earlier[:at], test, piece))
         for step in piece:
             if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")) and step.argval in variables:
                 store.lines.update(variables[step.argval].lines)
@@ -166,6 +175,30 @@ def stores_in(code: CodeType) -> Iterator[Store]:
         if piece[-1].opname in ("STORE_FAST", "STORE_DEREF"):
             variables[piece[-1].argval] = store
         yield store
+
+
+def _conditions_of(
+    before: list[dis.Instruction], test: dis.Instruction, piece: list[dis.Instruction]
+) -> Iterator[Condition]:
+    """Yield what a test, which follows some instructions, demands for the calls in a statement to run."""
+    *operand, last = (each for each in before if each.opname != "COPY")
+    names = {name for each in operand for name in _names_of(each)}
+    keys = _labels_in(each for each in operand if each.opname in _CONSTANTS)
+    calls = [each for each in piece if each.offset > test.offset and each.opname.startswith("CALL")]
+    is_operator = before[-1].opname == "COPY" and test.offset > piece[0].offset  # `and` or `or`
+    falls_through = is_operator or (calls or piece)[0].offset < test.argval
+    is_unset = falls_through == test.opname.endswith(("IF_TRUE", "IF_NOT_NONE"))
+    if last.opname == "CONTAINS_OP" and last.arg:  # `not in`
+        is_unset = not is_unset
+    if names >= {"isinstance", "dict"} and not is_unset:
+        return  # A validator asks that of the arguments of a call.
+    if is_unset and last.opname.startswith(("LOAD_ATTR", "LOAD_FAST")):
+        subject = last.argval if last.opname == "LOAD_ATTR" else ""
+        yield Condition("none" if test.opname.endswith("NONE") else "false", subject)
+    elif is_unset and keys and (last.opname == "CONTAINS_OP" or (last.opname == "CALL" and "get" in names)):
+        yield from (Condition("absent", each) for each in keys)
+    else:
+        yield Condition("other")
 
 
 def _statements_in(code: CodeType) -> Iterator[list[dis.Instruction]]:
