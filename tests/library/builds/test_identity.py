@@ -80,6 +80,8 @@ def test_a_module_counts_if_the_class_uses_it(tmp_path, monkeypatch, outside, in
         ("", "from . import prices; self.total += prices.PRICE", "rates", True),
         ("def price(): from .prices import PRICE; return PRICE", "self.total += price()", "rates", True),
         ("class Fee:\n def __int__(self): from .rates import RATE", "self.total = int(Fee())", "rates", True),
+        ("", "from .prices import taxed; self.total += taxed()", "taxes", True),
+        ("", "from .prices import PRICE; self.total += PRICE", "taxes", False),
         ("", "from .rates import RATE; self.total += RATE", "prices", False),
         ("def main(): import kiosk.prices", "import json; self.total += 1", "prices", False),
     ],
@@ -90,7 +92,10 @@ def test_an_automatic_build_covers_the_files_that_a_command_imports(
     (package := tmp_path / "kiosk").mkdir()
     (package / "__init__.py").touch()
     (package / "shop.py").write_text(SHOP.format(outside=outside, inside=inside))
-    (package / "prices.py").write_text("from .rates import RATE\nPRICE = 1 * RATE\n")
+    (package / "prices.py").write_text(
+        "from .rates import RATE\nPRICE = 1 * RATE\ndef taxed(): from .taxes import TAX; return PRICE + TAX\n"
+    )
+    (package / "taxes.py").write_text("TAX = 1\n")
     (package / "rates.py").write_text("RATE = 1\n")
     monkeypatch.syspath_prepend(tmp_path)
 
@@ -102,9 +107,9 @@ def test_an_automatic_build_covers_the_files_that_a_command_imports(
         before, path = build(), package / f"{edited}.py"
         assert not {"kiosk.prices", "kiosk.rates"} & sys.modules.keys()
         path.write_bytes(path.read_text().replace("\n", "\r\n").encode())
-        assert (build(), build().alias) == (before, before.alias)
+        assert (build(), build().other_sources) == (before, before.other_sources)
         path.write_text(path.read_text().replace("1", "2"))
-        assert (build() != before) == counts
+        assert (build() != before, build().other_sources != before.other_sources) == (counts, counts)
     finally:
         for name in ("kiosk", "kiosk.shop"):
             sys.modules.pop(name, None)

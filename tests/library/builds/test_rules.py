@@ -241,7 +241,7 @@ BY_FILES = Tenure(2, AUTOMATIC, sources=7, commands=(0,))
 def on_hosts(sources: tuple[int, ...], files: tuple[int, ...], tenure: Tenure) -> dict[int, Report]:
     """Return the reports of members with these automatic builds and files. Files of 0 stand for 0.11."""
     reports = automatic(*sources, tenure=tenure)
-    return {m: replace(each, alias=files[m - 1], files=files[m - 1]) for m, each in reports.items()}
+    return {m: replace(each, other_sources=files[m - 1], files=files[m - 1]) for m, each in reports.items()}
 
 
 @pytest.mark.parametrize(

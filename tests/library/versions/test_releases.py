@@ -46,6 +46,17 @@ class WithBatteries(Plain):
 class WithParts(Plain, batteries.Parts):
     pass
 
+class WithImport(Plain):
+    @oarlock.command
+    def add(self, amounts: list[int]) -> int:
+        from fees import FEE
+
+        return super().add(amounts) - FEE
+
+    @oarlock.command
+    def tag(self) -> list[str]:
+        return list({*"abcdefghijklmnop"})
+
 class InTables(oarlock.SqliteMachine):
     schema = "create table payments (amount integer)"
 
@@ -91,6 +102,7 @@ print(machine.total)
 @pytest.fixture
 def run(tmp_path: Path):
     (tmp_path / "shop.py").write_text(PROGRAM)
+    (tmp_path / "fees.py").write_text("FEE = 0")
 
     def run(program: str, *arguments: str, **variables: str) -> list[str]:
         command, environment = [sys.executable, "-c", program, *arguments], os.environ | variables
@@ -136,6 +148,13 @@ def test_a_killed_member_of_0_11_starts_and_can_roll_back(kind: str, run, url, t
         assert run(REPLAY, kind, index) == ["2"]
     assert run(ADD_AND_CRASH, url, kind)[0] == "10"
     assert run(ADD_AND_CRASH, url, kind, **previous)[0] == "15"
+
+
+@pytest.mark.peers
+def test_a_killed_member_of_0_11_starts_although_its_build_covers_more_today(run, url, tmp_path_factory):
+    program = ADD_AND_CRASH.replace("    totals =", "    replica.submit(cls.tag)\n    totals =")
+    run(program, url, "WithImport", **environment_of(RELEASE_0_11, tmp_path_factory), PYTHONHASHSEED="1")
+    assert run(program, url, "WithImport", PYTHONHASHSEED="2")[0] == "10"
 
 
 @pytest.mark.peers

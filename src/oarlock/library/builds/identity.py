@@ -84,10 +84,7 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
     # All commands depend on a method such as `FlaskMachine.create_app`, although none of them names it.
     files = program_files.of_class(adapter, survey.names.union(getattr(cls, "__oarlock_prepares__", ())))
     if name == AUTOMATIC:
-        identity = _automatic_build(adapter, survey, program_files)
-        sources = crc32(repr(identity.checksums).encode()) or 1
-        alias = crc32(cls.__qualname__.encode(), checksum_of_text(files)) or 1
-        return identity._replace(build=AutomaticBuild(AUTOMATIC, sources, alias))
+        return _automatic_build(adapter, survey, program_files, files)
     sources = crc32(cls.__qualname__.encode(), code_of(map(Path, files))) or 1
     logic = survey.code.logic | {SWITCH: survey.upgrades}
     if adapter.backend.machine is not adapter.machine:  # All commands of a `Machine` run its method `apply`.
@@ -96,7 +93,9 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
     return BuildIdentity(Build(name, sources), commands, {}, {})
 
 
-def _automatic_build(adapter: MachineAdapter, survey: Survey, program_files: ProgramFiles) -> BuildIdentity:
+def _automatic_build(
+    adapter: MachineAdapter, survey: Survey, program_files: ProgramFiles, files: set[str]
+) -> BuildIdentity:
     schema, declared = adapter.schema, adapter.commands.declared
     commands: dict[str, object] = {
         name: (
@@ -124,11 +123,15 @@ def _automatic_build(adapter: MachineAdapter, survey: Survey, program_files: Pro
         inputs["the base of an exception, or the comparison of a dataclass"] = reached.classes
         if imported := program_files.imported_by(reached.functions):
             inputs["a module that a command imports inside a function"] = checksum_of_text(imported)
+            files = files | imported
     declarations: dict[str, object] = {
         "the type of the state": {path: _stable(each) for path, each in schema.state.items()},
         "a declaration of the class": (declared.version, schema.retired, sorted(declared.skip)),
     }
-    return BuildIdentity(Build(AUTOMATIC), *map(_checksums_of, (commands, inputs, declarations)))
+    identity = BuildIdentity(Build(AUTOMATIC), *map(_checksums_of, (commands, inputs, declarations)))
+    by_effect = crc32(repr(identity.checksums).encode())
+    by_files = crc32(type(machine).__qualname__.encode(), checksum_of_text(files))
+    return identity._replace(build=AutomaticBuild(AUTOMATIC, by_effect or 1, by_files or 1))
 
 
 def _stable(types: Types) -> Types:

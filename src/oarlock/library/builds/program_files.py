@@ -18,6 +18,9 @@ from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import file_of, globals_of, is_installed, package_of
 from oarlock.machine.analysis.uses import codes_in
 
+_AT_IMPORT = ""
+"""Stands for the function of a statement that runs when its own module is imported."""
+
 
 class _File(NamedTuple):
     path: str
@@ -32,7 +35,7 @@ class _Import(NamedTuple):
     """What the statement takes from the module, or ""."""
     bound_as: str
     function: str
-    """The function that has the statement, or "" if it runs when its own module is imported."""
+    """The name of the function that has the statement."""
 
 
 class ProgramFiles:
@@ -53,29 +56,35 @@ class ProgramFiles:
         return {each.path for each in (*own, *imported)}
 
     def imported_by(self, functions: Iterable[FunctionType]) -> set[str]:
-        """Return the files that some functions import while they run, and all that those import in turn."""
+        """Return the files that some functions import while they run, and those that these import in turn.
+
+        The imports in a function of such a file only count if one of the given functions uses its name.
+        """
         left: list[_File] = []
+        used = {_AT_IMPORT}
         for each in functions:
+            used.update(name for code in codes_in(each.__code__) for name in code.co_names)
             names = {code.co_name for code in codes_in(each.__code__)}
             left += self._imported_in(_loaded(each.__globals__.get("__name__", "")), names)
         found: set[_File] = set()
         while left:
             if (file := left.pop()) not in found:
                 found.add(file)
-                left += self._imported_in(file, None)
+                left += self._imported_in(file, used)
         return {each.path for each in found}
 
     def _providers(self, module: str, used: Container[str]) -> Iterator[str]:
         """Yield the modules from which a module imports some names. A constant does not know its module."""
         own = globals_of(sys.modules.get(module))
         for each in self._imports_of(_loaded(module)):
-            if not each.function and (each.name == "*" or (each.bound_as in used and each.bound_as in own)):
+            is_used = each.name == "*" or (each.bound_as in used and each.bound_as in own)
+            if is_used and each.function == _AT_IMPORT:
                 yield each.module
 
-    def _imported_in(self, file: _File, functions: Container[str] | None) -> Iterator[_File]:
-        """Yield the program's files that some functions of a file import, or any statement of it."""
+    def _imported_in(self, file: _File, functions: Container[str]) -> Iterator[_File]:
+        """Yield the program's files that some functions of a file import."""
         for each in self._imports_of(file):
-            if (functions is None or each.function in functions) and is_program(each.module):
+            if each.function in functions and is_program(each.module):
                 is_own = package_of(each.module) == package_of(file.module)
                 files = _files_along(f"{each.module}.{each.name}".rstrip("."))
                 yield from (found for found in files if is_own or not is_installed(found.path))
@@ -118,7 +127,7 @@ def _files_along(name: str) -> Iterator[_File]:
 def _imports_in(file: _File) -> Iterator[_Import]:
     left: list[tuple[ast.AST, str]] = []
     with suppress(OSError, SyntaxError, ValueError):  # The module may have no source file.
-        left.append((ast.parse(Path(file.path).read_bytes()), ""))
+        left.append((ast.parse(Path(file.path).read_bytes()), _AT_IMPORT))
     while left:
         node, function = left.pop()
         if isinstance(node, ast.Import):

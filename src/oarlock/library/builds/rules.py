@@ -158,13 +158,13 @@ class Report(msgspec.Struct, frozen=True):
     """Its `Code.sources`."""
     bytecode: int = 0
     """A checksum of its code that no setting and no named constant changes."""
-    alias: int = 0
-    """The `AutomaticBuild.alias` of its build. It is 0 for any other build, and on Oarlock 0.11."""
+    other_sources: int = 0
+    """The `AutomaticBuild.other_sources` of its build. It is 0 for any other build, and on Oarlock 0.11."""
 
     @property
     def identity(self) -> Build:
-        if self.alias:
-            return AutomaticBuild(self.build, self.sources, self.alias)
+        if self.other_sources:
+            return AutomaticBuild(self.build, self.sources, self.other_sources)
         return Build(self.build, self.sources)
 
 
@@ -268,8 +268,10 @@ def successor(configuration: Configuration, tenure: Tenure, reports: Reports) ->
 def by_files(reports: Reports) -> dict[NodeId, Report]:
     """Return the reports as they would be if source files identified the automatic builds."""
     return {
-        member: replace(each, sources=each.alias, alias=each.sources, commands=(BY_FILES, *each.commands))
-        if each.alias
+        member: replace(
+            each, sources=each.other_sources, other_sources=each.sources, commands=(BY_FILES, *each.commands)
+        )
+        if each.other_sources
         else each
         for member, each in reports.items()
     }
@@ -286,7 +288,7 @@ def goes_by_files(
     Args:
         is_lasting: See `must_open`.
     """
-    if _ignores_files(reports) or _has_majority(configuration, _reliable(reports)):
+    if _has_member_of_0_11(reports) or _has_majority(configuration, _reliable(reports)):
         return False
     if tenure.is_by_files:
         return True
@@ -298,9 +300,9 @@ def goes_by_files(
     return is_lasting or len(configuration.voters) > 2
 
 
-def _ignores_files(reports: Reports) -> bool:  # compat-peer: 0.11
+def _has_member_of_0_11(reports: Reports) -> bool:  # compat-peer: 0.11
     """Whether a member with an automatic build would stand by in every tenure that goes by source files."""
-    return any(each.build == AUTOMATIC and not each.alias for each in reports.values())
+    return any(each.build == AUTOMATIC and not each.other_sources for each in reports.values())
 
 
 def _has_majority(configuration: Configuration, reports: Reports) -> bool:
@@ -355,7 +357,7 @@ def must_open(configuration: Configuration, tenure: Tenure, reports: Reports, *,
     executors = _in_force(_having(_reliable(reports), Condition.CURRENT), tenure)
     if executors and all(each.lacks_snapshots for each in executors.values()):
         return True
-    if tenure.is_by_files and _ignores_files(reports):  # compat-peer: 0.11, in a rollback
+    if tenure.is_by_files and _has_member_of_0_11(reports):  # compat-peer: 0.11, in a rollback
         voters = _automatic_voters(configuration, reports)
         return bool(voters) and not _has_majority(configuration, voters)
     # Different edits, as in a deployment beside a canary, may well give different answers.

@@ -298,7 +298,7 @@ class CheckedMachine(metaclass=Slotted):
             self.open()
         tracker = self.tracker
         if self.applied_index < tracker.inherited_at and tracker.difference(tracker.tenure):
-            self.replay.is_unchanged = False  # The automatic build covers settings that `Code` does not.
+            self.replay.note_other_build()
         self.replay.check_meaning(commands, inherited_at=tracker.inherited_at)
         self._note_date(commands)
         first = self.adapter.applied_index + 1

@@ -108,6 +108,7 @@ class ReplayCheck:
     def restart(self) -> None:
         """Note that the current state is right."""
         self.equal_at = self._adapter.applied_index
+        self._states = {index: each for index, each in self._states.items() if index > self.equal_at}
         self._other_result: tuple[str, int] | None = None
         self._contradiction: tuple[str, int] | None = None
         """The first other result of unchanged code for which there is no excuse."""
@@ -116,6 +117,12 @@ class ReplayCheck:
     def is_acceptable(self) -> bool:
         """Whether the code is unchanged, and no result so far would have it refused."""
         return self.is_unchanged and self._contradiction is None
+
+    def note_other_build(self) -> None:
+        """Note that the entries are another automatic build's, which covers settings that `Code` does not."""
+        # Another revision of the analysis can give the same program another build.
+        if self._code and self._earlier and self._code.revision == self._earlier.revision:
+            self.is_unchanged = False
 
     def observe_results(self) -> None:
         """Look at the results of the replay, if their values can matter."""

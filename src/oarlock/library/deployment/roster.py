@@ -191,7 +191,7 @@ class Roster:
             executed=self._last_executed() if tracker.own.is_automatic else 0,
             files=self._machine.code.sources,
             bytecode=self._machine.bytecode,
-            alias=tracker.own.alias if isinstance(tracker.own, AutomaticBuild) else 0,
+            other_sources=tracker.own.other_sources if isinstance(tracker.own, AutomaticBuild) else 0,
         )
 
     def _last_executed(self) -> int:

@@ -50,21 +50,21 @@ class Build(NamedTuple):
 class AutomaticBuild(Build):
     """An automatic build, which has two checksums: of what decides the effect of commands, and of its files.
 
-    A tenure can name it by either. Members compare and exchange it as a `Build`, without the `alias`.
+    A tenure can name it by either. Members compare and exchange it as a `Build`, without the `other_sources`.
 
     Attributes:
-        alias: The checksum that is not in `sources`, or 0 if that is unknown.
+        other_sources: The checksum that is not in `sources`, or 0 if that is unknown.
     """
 
-    alias: int
+    other_sources: int
 
-    def __new__(cls, name: str, sources: int, alias: int = 0) -> Self:
+    def __new__(cls, name: str, sources: int, other_sources: int = 0) -> Self:
         build = super().__new__(cls, name, sources)
-        build.alias = alias
+        build.other_sources = other_sources
         return build
 
     def is_known_as(self, other: tuple[str, int]) -> bool:
-        return self.matches(other) or (self.alias > 0 and other == (self.name, self.alias))
+        return self.matches(other) or (self.other_sources > 0 and other == (self.name, self.other_sources))
 
 
 class Tenure(msgspec.Struct, array_like=True, frozen=True):

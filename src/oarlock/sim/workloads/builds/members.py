@@ -163,7 +163,7 @@ class BuildMembers(ABC):
         own = self.processes[host].tracker.own
         self.deployer.identities[own] = build
         if isinstance(own, AutomaticBuild):
-            self.deployer.identities[Build(own.name, own.alias)] = build
+            self.deployer.identities[Build(own.name, own.other_sources)] = build
         return self.processes[host]
 
     def make_process(self, machine: StateMachine, build: str) -> BuildMember:
