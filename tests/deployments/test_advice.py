@@ -14,9 +14,11 @@ from zlib import crc32
 import pytest
 
 import oarlock
+from oarlock.library.consistency.checksum_files import DIRECTORY, read_checksums
 from oarlock.library.member import safeguards
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.sync import Replica
+from tests.polling import insist
 
 PROGRAM = """
 import enum
@@ -135,6 +137,13 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Path:
         order["back"] = "2027-01-01T05:00:00"
         replica.submit(program.Shop.place, program.Order(**order, gifts=[{"text": "hi"}]), 5)
         replica.submit(program.Shop.note)
+        status = replica.status()
+
+        def has_checksum() -> None:  # Without one, no edit of a command could replay the log.
+            states = read_checksums(root / "stopped" / DIRECTORY, int(status.id, 16)).states
+            assert max(states, default=0) >= status.applied_index
+
+        insist(has_checksum)
     shutil.copytree(root / "stopped", root / "crashed")
     for file in (root / "crashed" / "snapshots").iterdir():
         file.unlink()
