@@ -10,6 +10,7 @@ import operator
 import re
 import typing
 from annotationlib import Format, get_annotations
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -19,6 +20,7 @@ from typing import Any, Literal, NamedTuple, NewType, TypeVar, TypeVarTuple, Uni
 TYPE_CHECKING_ADVICE = (
     "annotations are evaluated at run time, so import their types outside `if TYPE_CHECKING`"
 )
+_MARKED = (deque, Counter, OrderedDict, defaultdict)
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
@@ -35,13 +37,25 @@ def type_hints(annotated: Any) -> dict[str, Any]:
 def attribute_hints(cls: type) -> dict[str, Any]:
     """Return the expanded type of each annotated attribute of a class, or the exception of evaluating it."""
     try:
-        return type_hints(cls)
+        hints = typing.get_type_hints(cls, include_extras=True)
+        return {name: _attribute_hint(hint) for name, hint in hints.items()}
     except Exception:
         return {
             name: _evaluate(annotation, base)
             for base in reversed(cls.__mro__)
             for name, annotation in get_annotations(base, format=Format.FORWARDREF).items()
         }
+
+
+def _attribute_hint(hint: Any) -> Any:  # compat-data: 0.11
+    """Expand an annotation, unless it has a container that would then be stored in another way.
+
+    A snapshot describes a `deque` in an attribute's annotation as a list, and marks each value that is a
+    `deque`. Behind an alias, the type is kept and the values have no mark, so they would load as lists.
+    """
+    plain = expanded(hint)
+    has_container = any((get_origin(each) or each) in _MARKED for each in parts_of(plain))
+    return hint if has_container else plain
 
 
 def _evaluate(annotation: Any, owner: type) -> Any:
@@ -51,7 +65,7 @@ def _evaluate(annotation: Any, owner: type) -> Any:
     variables = {each.__name__: each for each in owner.__type_params__}
     names = {**vars(owner), **getattr(inspect.getmodule(owner), "__dict__", {}), **variables}
     try:
-        return expanded(typing.get_type_hints(holder, names, {}, include_extras=True)["value"])
+        return _attribute_hint(typing.get_type_hints(holder, names, {}, include_extras=True)["value"])
     except Exception as error:
         return error
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections import deque
 from contextlib import closing
 from pathlib import Path
 
@@ -130,5 +131,13 @@ def test_the_data_of_0_11_opens_as_it_was_or_with_the_way_out(
 
         for directory, hint, value in (
             ("model", "tuple[Item, Count | str]", f"(Item(prices={prices}, name='oar'), 1)"),
+            ("deque", "Queue", "deque([1])"),
         ):
             assert run(old, directory, hint, value) == run({}, directory, hint) == f"[{value}]"
+
+
+@pytest.mark.parametrize("hint", ["Queue", "Queue | None", "dict[str, Queue]"])
+def test_a_deque_behind_an_alias_stays_the_type_of_the_state(hint: str) -> None:
+    """The snapshots of 0.11 have no mark that would turn a list into one."""
+    with program(shop_source(ALIASES + ORDINARY, hint)) as module:
+        assert deque in {each.cls for each in adapter_of(module).backend.methods.codec.tree.walk()}

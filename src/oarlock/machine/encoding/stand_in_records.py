@@ -53,11 +53,12 @@ def _stand_in(record: Record) -> Any:
         base, names = _DISGUISES[record.style]
         return type(cls.__name__, (base,), {name: getattr(cls, name) for name in names})
     tag_field, tag = record.own_tag or (None, None)
+    declare: Any = msgspec.field  # Its stub takes either kind of default, although both may be `NODEFAULT`.
     fields = [
-        (each.name, Any, msgspec.field(default=each.default, default_factory=each.factory, name=each.key))
+        (each.name, Any, declare(default=each.default, default_factory=each.factory, name=each.key))
         for each in record.fields
     ]
-    options = {"array_like": record.by_position, "forbid_unknown_fields": record.closed}
+    options: dict[str, Any] = {"array_like": record.by_position, "forbid_unknown_fields": record.closed}
     return msgspec.defstruct(cls.__name__, fields, tag_field=tag_field, tag=tag, kw_only=True, **options)
 
 
