@@ -237,6 +237,7 @@ def with_arguments(hint: Any, arguments: list[Any]) -> Any:
     return GenericAlias(origin, tuple(arguments))
 
 
+@lru_cache(maxsize=4096)
 def _evaluated(alias: Any) -> Any:
     """Return the value of an alias, in which names in quotes are evaluated too."""
     holder = type(alias.__name__, (), {"__annotations__": {"value": alias.__value__}})

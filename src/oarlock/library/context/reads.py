@@ -19,7 +19,7 @@ from oarlock.library.context.settings import Names, sets_before_reading
 from oarlock.machine.analysis.contents import Program, globals_of, is_machine, owner_of, walk
 from oarlock.machine.analysis.reach import Reach
 from oarlock.machine.analysis.uses import attributes_of, codes_in, names_in
-from oarlock.machine.annotations import attribute_hints, type_hints
+from oarlock.machine.annotations import attribute_hints, parts_of, type_hints
 from oarlock.machine.context import context_of_definition
 from oarlock.machine.declare import kind_of
 from oarlock.machine.direct_calls import original_function
@@ -189,7 +189,7 @@ def _classes_around(program: Program, machines: list[Any]) -> list[type]:
     left += [type(value) for each in machines for value in [*getattr(each, "__dict__", {}).values()]]
     for method in filter(kind_of, methods):
         with suppress(Exception):  # A call of the method reports that.
-            left += type_hints(method).values()
+            left += [each for hint in type_hints(method).values() for each in parts_of(hint)]
     seen: dict[int, Any] = {}
     classes: list[type] = []
     while left:
@@ -201,7 +201,7 @@ def _classes_around(program: Program, machines: list[Any]) -> list[type]:
             classes.append(hint)
             left += [*hint.__mro__, *(() if hint in bases else type.__subclasses__(hint))]
             with suppress(Exception):  # An annotation can be any expression.
-                left += attribute_hints(hint).values()
+                left += [each for field in attribute_hints(hint).values() for each in parts_of(field)]
     return classes
 
 

@@ -47,8 +47,6 @@ _CONTAINERS: dict[Any, type] = {
     **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
 }
 _SUBCLASSES_KEPT = 4096
-_WRAPPERS_MAX = 100
-"""Only an alias such as `type Loop = Annotated[Loop, "note"]` has more."""
 _QUALIFIERS = (typing.Final, typing.Required, typing.NotRequired)
 
 
@@ -134,7 +132,7 @@ class Tree:
         if cls is self.cls:
             return self
         if cls not in self.memo:
-            arguments = typing.get_args(_unwrapped(self.annotation)[0])
+            arguments = typing.get_args(_unwrapped(self.annotation, set())[0])
             is_alike = arguments and getattr(cls, "__parameters__", ()) == self.cls.__parameters__
             self.memo[cls] = _tree_of_subclass(cls, arguments) if is_alike else _plain_subclass(cls)
         return typing.cast("Tree | None", self.memo[cls])
@@ -207,21 +205,26 @@ def tree_of(annotation: Any) -> Tree:
     except NameError as error:
         raise TypeError(f"{error}: {TYPE_CHECKING_ADVICE}") from None
     try:
-        return _build(annotation, {})
+        return _build(annotation, {}, set())
     except RecursionError:  # An alias refers to itself, which only Pydantic can decode.
-        shallow = _build(annotation, {}, opens_aliases=False)
+        shallow = _build(annotation, {}, None)
         return shallow if shallow.is_misread else Tree(annotation, Kind.LEAF)
 
 
-def _build(annotation: Any, records: dict[Any, Tree], *, opens_aliases: bool = True) -> Tree:
-    """Take an expanded annotation apart, whose only aliases are those that refer to themselves."""
-    bare, metadata = _unwrapped(annotation, opens_aliases=opens_aliases)
-    build = partial(_build, records=records, opens_aliases=opens_aliases)
+def _build(annotation: Any, records: dict[Any, Tree], opened: set[str] | None) -> Tree:
+    """Take an expanded annotation apart, whose only aliases are those that refer to themselves.
+
+    Args:
+        opened: The aliases between the annotation and the record around it, or None to make each a leaf.
+    """
+    opened = None if opened is None else {*opened}
+    bare, metadata = _unwrapped(annotation, opened)
+    build = partial(_build, records=records, opened=opened)
     origin, arguments = typing.get_origin(bare) or bare, typing.get_args(bare)
     if bare is Any or bare is object or isinstance(bare, typing.TypeVar):
         return Tree(annotation, Kind.UNTYPED, object if bare is object else None, metadata)
     if style := style_of(origin):
-        record = _build_record(bare, style, records, build)
+        record = _build_record(bare, style, records, partial(build, opened=None if opened is None else set()))
         if all(isinstance(each, str | msgspec.Meta) for each in metadata):
             return record
         tree = Tree(annotation, Kind.CHOICE, None, metadata)  # A record's tree is shared, so it has none.
@@ -267,10 +270,10 @@ def _build_record(
     return records[key]
 
 
-def _unwrapped(annotation: Any, *, opens_aliases: bool = True) -> tuple[Any, tuple[Any, ...]]:
+def _unwrapped(annotation: Any, opened: set[str] | None) -> tuple[Any, tuple[Any, ...]]:
     """Return an expanded type without qualifiers, and its metadata."""
     metadata: tuple[Any, ...] = ()
-    for _ in range(_WRAPPERS_MAX):
+    while True:
         origin = typing.get_origin(annotation)
         if origin is typing.Annotated:
             annotation, metadata = annotation.__origin__, annotation.__metadata__ + metadata
@@ -279,11 +282,13 @@ def _unwrapped(annotation: Any, *, opens_aliases: bool = True) -> tuple[Any, tup
         elif isinstance(annotation, typing.TypeVar) and (annotation.__bound__ or annotation.__constraints__):
             union = typing.cast(Any, typing.Union)
             annotation = expanded(annotation.__bound__ or union[annotation.__constraints__])
-        elif opens_aliases and alias_of(annotation) is not None:
+        elif opened is not None and alias_of(annotation) is not None:
+            if (name := f"{alias_of(annotation).__module__} {annotation}") in opened:
+                raise RecursionError
+            opened.add(name)
             annotation = expanded(value_of(annotation))
         else:
             return type(None) if annotation is None else annotation, metadata
-    raise RecursionError
 
 
 def check(tree: Tree) -> None:
