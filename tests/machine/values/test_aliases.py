@@ -134,6 +134,7 @@ def test_an_alias_without_an_expansion_is_refused_at_the_start(declarations: str
         adapter_of(module)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("declarations", "old", "new"),
     [

@@ -436,7 +436,9 @@ def _type_of(name: str, node: Node, types: Types) -> Node:
 
 
 def _alternatives(node: Node, types: Types) -> list[Node]:
-    return [types[each] for each in node.inner] if node.kind == "union" else [node]
+    if node.kind != "union":
+        return [node]
+    return [each for place in node.inner for each in _alternatives(types[place], types)]
 
 
 def _counterparts(stored: list[Node], ours: list[Node]) -> list[tuple[Node, Node]]:
