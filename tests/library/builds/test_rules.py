@@ -278,3 +278,11 @@ def test_all_execute_at_once_when_a_rollback_brings_a_member_that_ignores_source
     two = Configuration(voters=(1, 2))
     assert rules.must_open(two, BY_FILES, on_hosts((1, 2), (0, 7), BY_FILES), is_lasting=False)
     assert not rules.must_open(two, BY_FILES, on_hosts((1, 1), (0, 7), BY_FILES), is_lasting=False)
+
+
+def test_a_member_that_can_get_no_snapshot_does_not_keep_another_from_rehearsing() -> None:
+    paused = replace(FIRST, number=2, is_paused=True)
+    heir = Report(AUTOMATIC, Condition.CURRENT, paused, 12, sources=2, is_unmigrated=True)
+    waiting = Report(AUTOMATIC, Condition.STANDING_BY, Tenure(), 6, awaits=FIRST, sources=2)
+    assert rules.needs_rehearsal(THREE, heir, {1: waiting, 2: waiting, 3: heir}, None)
+    assert not rules.needs_rehearsal(THREE, heir, {1: waiting, 2: replace(heir, sources=1), 3: heir}, None)

@@ -466,7 +466,9 @@ def _rehearses_first(own: Report, reports: Reports) -> bool:
         return False
     able = {member: each for member, each in _reliable(reports).items() if _has_turn(each, own.tenure)}
     alike = [member for member, each in able.items() if each.identity == own.identity and _may_migrate(each)]
-    if not own.tenure.is_paused:  # Without a pause, no snapshot is on its way to those that stand by.
+    # Those that stand by only get a snapshot in a pause, from a member that has one or can write it.
+    has_source = any(each.offer for each in reports.values()) or _in_force(reports, own.tenure)
+    if not (own.tenure.is_paused and has_source):
         alike = [member for member in alike if able[member].condition is Condition.CURRENT]
     return bool(alike) and able[min(alike, key=lambda member: (not able[member].was_ready, member))] is own
 
