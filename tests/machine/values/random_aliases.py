@@ -97,6 +97,8 @@ class Writer:
         inner = [self.annotation(depth - 1) for _ in range(form.count("{}"))]
         if form.startswith(("dict", "set")):
             inner[0] = self._leaf(_KEYS)
+        if form == "{} | {}" and all(word in inner[0].plain + inner[1].plain for word in ("Meta", "tuple")):
+            form = "tuple[{}, {}]"  # A union of a constrained number and a tuple crashes msgspec 0.23.
         plain, arguments = form.format(*(each.plain for each in inner)), [each.aliased for each in inner]
         aliased = self._alias(form, arguments) if self._rng.random() < 0.7 else form.format(*arguments)
         return Spellings(
