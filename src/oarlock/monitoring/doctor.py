@@ -392,7 +392,7 @@ def _builds(view: ClusterView) -> Iterator[Finding]:
         else:
             yield info(f"all members execute the commands: {why}", advice)
     if uncovered := max(each.uncovered for each in builds):
-        yield info(uncovered, "until then, stop all members cleanly to change a setting that commands read")
+        yield info(uncovered, "until then, stop your callers and all members for such a change")
     build = max(builds, key=lambda each: len(each.members))
     if all(each.outage for each in builds):
         yield critical("no member executes commands", build.outage)

@@ -237,7 +237,7 @@ class BuildStatus(msgspec.Struct, frozen=True, kw_only=True):
     unprotected: str = ""
     """Why different code may execute an entry, although this member has a build; otherwise ""."""
     uncovered: str = ""
-    """Why the build in force does not cover settings, if only source files identify it; otherwise ""."""
+    """What the build in force does not cover, because that differs between hosts; otherwise ""."""
     refused: str = ""
     """Why the build of a running member cannot come into force, and what to do; otherwise ""."""
     difference: str = ""

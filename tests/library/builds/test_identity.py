@@ -20,7 +20,7 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.library.no_state import NoState
 from oarlock.library.versions.code_identity import survey_code
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.built_in.tenure import AUTOMATIC
+from oarlock.machine.built_in.tenure import AUTOMATIC, Basis
 from oarlock.machine.snapshots.settings import checksum_of
 from tests.library.fleet import Counter
 
@@ -107,9 +107,10 @@ def test_an_automatic_build_covers_the_files_that_a_command_imports(
         before, path = build(), package / f"{edited}.py"
         assert not {"kiosk.prices", "kiosk.rates"} & sys.modules.keys()
         path.write_bytes(path.read_text().replace("\n", "\r\n").encode())
-        assert (build(), build().other_sources) == (before, before.other_sources)
+        assert build().all_sources == before.all_sources
         path.write_text(path.read_text().replace("1", "2"))
-        assert (build() != before, build().other_sources != before.other_sources) == (counts, counts)
+        changed = {each for each in Basis if build().all_sources[each] != before.all_sources[each]}
+        assert changed == ({Basis.EFFECT, Basis.FILES} if counts else set())
     finally:
         for name in ("kiosk", "kiosk.shop"):
             sys.modules.pop(name, None)

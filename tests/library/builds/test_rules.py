@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from oarlock.library.builds import rules
 from oarlock.library.builds.rules import Condition, Report
-from oarlock.machine.built_in.tenure import AUTOMATIC, Build, Tenure
+from oarlock.machine.built_in.tenure import AUTOMATIC, Basis, Build, Tenure
 from oarlock.raft.types import Configuration
 
 THREE, TENURE = Configuration(voters=(1, 2, 3)), Tenure(1, "A")
@@ -235,41 +235,51 @@ def test_an_entry_is_unclaimed_only_if_every_member_says_so() -> None:
     assert rules.first_unclaimed((1, 2, 3), reports | {1: NEW}) is None
 
 
-BY_FILES = Tenure(2, AUTOMATIC, sources=7, commands=(0,))
+BY_FILES = Tenure(2, AUTOMATIC, sources=7, commands=(Basis.FILES,))
 
 
-def on_hosts(sources: tuple[int, ...], files: tuple[int, ...], tenure: Tenure) -> dict[int, Report]:
+def on_hosts(sources, files, tenure: Tenure, without_imports=None) -> dict[int, Report]:
     """Return the reports of members with these automatic builds and files. Files of 0 stand for 0.11."""
-    reports = automatic(*sources, tenure=tenure)
-    return {m: replace(each, other_sources=files[m - 1], files=files[m - 1]) for m, each in reports.items()}
+    sums = dict(enumerate(zip(sources, files, without_imports or sources, strict=True), 1))
+    return {
+        member: replace(each, all_sources=sums[member] if sums[member][1] else (), files=sums[member][1])
+        for member, each in automatic(*sources, tenure=tenure).items()
+    }
 
 
 @pytest.mark.parametrize(
     ("voters", "tenure", "sources", "files", "expected"),
     [
-        pytest.param(3, FIRST, (1, 2, 3), (6, 7, 7), True, id="hosts"),
-        pytest.param(3, OPEN, (1, 2, 3), (7, 7, 7), True, id="open"),
-        pytest.param(3, FIRST, (1, 2, 2), (7, 7, 7), False, id="majority"),
-        pytest.param(3, FIRST, (1, 2), (7, 7), False, id="one is down"),
-        pytest.param(3, FIRST, (1, 2, 3), (0, 7, 7), False, id="0.11"),
-        pytest.param(3, FIRST, (1, 2, 3), (6, 7, 8), False, id="three edits"),
-        pytest.param(2, FIRST, (1, 2), (7, 7), False, id="a rolling change of a setting"),
-        pytest.param(4, FIRST, (1, 2, 3, 4), (7, 7, 8, 8), True, id="a tie of files"),
-        pytest.param(3, BY_FILES, (1, 2), (7, 8), True, id="stays during a deployment"),
-        pytest.param(3, BY_FILES, (1, 2, 2), (7, 7, 7), False, id="returns"),
+        pytest.param(3, FIRST, (1, 2, 3), (6, 7, 7), Basis.FILES, id="hosts"),
+        pytest.param(3, OPEN, (1, 2, 3), (7, 7, 7), Basis.FILES, id="open"),
+        pytest.param(3, FIRST, (1, 2, 2), (7, 7, 7), Basis.EFFECT, id="majority"),
+        pytest.param(3, FIRST, (1, 2), (7, 7), Basis.EFFECT, id="one is down"),
+        pytest.param(3, FIRST, (1, 2, 3), (0, 7, 7), Basis.EFFECT, id="0.11"),
+        pytest.param(3, FIRST, (1, 2, 3), (6, 7, 8), Basis.EFFECT, id="three edits"),
+        pytest.param(2, FIRST, (1, 2), (7, 7), Basis.EFFECT, id="a rolling change of a setting"),
+        pytest.param(4, FIRST, (1, 2, 3, 4), (7, 7, 8, 8), Basis.FILES, id="a tie of files"),
+        pytest.param(3, BY_FILES, (1, 2), (7, 8), Basis.FILES, id="stays during a deployment"),
+        pytest.param(3, BY_FILES, (1, 2, 2), (7, 7, 7), Basis.EFFECT, id="returns"),
     ],
 )
 def test_source_files_only_count_while_no_majority_shares_a_build(voters, tenure, sources, files, expected):
-    configuration, reports = (
-        Configuration(voters=tuple(range(1, voters + 1))),
-        on_hosts(sources, files, tenure),
-    )
-    assert rules.goes_by_files(configuration, tenure, reports, is_lasting=False) is expected
+    configuration = Configuration(voters=tuple(range(1, voters + 1)))
+    reports = on_hosts(sources, files, tenure)
+    assert rules.wanted_basis(configuration, tenure, reports, is_lasting=False) is expected
 
 
-def test_a_member_executes_under_either_checksum_of_its_build() -> None:
-    reports = on_hosts((1, 2), (7, 8), FIRST)
-    for view in reports, rules.by_files(reports):
+def test_an_imported_file_that_differs_between_hosts_is_left_out_of_the_build_that_0_11_has_logged() -> None:
+    tenure = replace(FIRST, sources=9)
+    reports = on_hosts((1, 2, 3), (6, 7, 8), tenure, without_imports=(9, 9, 9))
+    assert rules.wanted_basis(THREE, tenure, reports, is_lasting=False) is Basis.WITHOUT_IMPORTS
+    reports = rules.on_basis(Basis.WITHOUT_IMPORTS, reports)
+    following = rules.proposal(THREE, reports[1], reports, None)
+    assert (following.sources, following.basis, following.is_paused) == (9, Basis.WITHOUT_IMPORTS, False)
+
+
+def test_a_member_executes_under_any_checksum_of_its_build() -> None:
+    for basis in Basis:
+        view = rules.on_basis(basis, on_hosts((1, 2), (7, 8), FIRST))
         allowed = [tenure.allows(each.identity) for tenure in (FIRST, BY_FILES) for each in view.values()]
         assert allowed == [True, False, True, False]
 

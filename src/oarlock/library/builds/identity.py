@@ -2,7 +2,7 @@
 
 A named build is identified by its source files. An automatic one is not, because line endings or a constant
 for each host would then keep members apart for ever, and a comment would start a deployment. Its files only
-count while a value that differs between hosts leaves no majority: see `rules.goes_by_files`.
+count while a value that differs between hosts leaves no majority: see `rules.wanted_basis`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from oarlock.library.versions.indirect_code import checksum_in_build, reached_by
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.analysis.contents import Program, package_of
 from oarlock.machine.backends.objects import ObjectBackend
-from oarlock.machine.built_in.tenure import AUTOMATIC, AutomaticBuild, Build, runs_application
+from oarlock.machine.built_in.tenure import AUTOMATIC, AutomaticBuild, Basis, Build, runs_application
 from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.encoding.unordered_checksum import checksum
 from oarlock.machine.evolution.nodes import Types
@@ -31,6 +31,7 @@ from oarlock.machine.versions import SWITCH
 
 _PYTHON = "the version of Python"
 _INDIRECT = "a function that commands call indirectly"
+_IMPORTED = "a module that a command imports inside a function"
 _NAMES_MAX = 5
 
 
@@ -80,12 +81,12 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
     """Describe the build of a state machine that is still in its initial state."""
     if not name:
         return BuildIdentity(Build(""), {}, {}, {})
-    program_files, cls = ProgramFiles(), type(adapter.backend.machine)
+    cls = type(adapter.backend.machine)
     # All commands depend on a method such as `FlaskMachine.create_app`, although none of them names it.
-    files = program_files.of_class(adapter, survey.names.union(getattr(cls, "__oarlock_prepares__", ())))
+    program_files = ProgramFiles(adapter, survey.names.union(getattr(cls, "__oarlock_prepares__", ())))
     if name == AUTOMATIC:
-        return _automatic_build(adapter, survey, program_files, files)
-    sources = crc32(cls.__qualname__.encode(), code_of(map(Path, files))) or 1
+        return _automatic_build(adapter, survey, program_files)
+    sources = crc32(cls.__qualname__.encode(), code_of(map(Path, program_files.of_class()))) or 1
     logic = survey.code.logic | {SWITCH: survey.upgrades}
     if adapter.backend.machine is not adapter.machine:  # All commands of a `Machine` run its method `apply`.
         logic = dict.fromkeys(logic, logic["apply"])
@@ -93,9 +94,7 @@ def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildI
     return BuildIdentity(Build(name, sources), commands, {}, {})
 
 
-def _automatic_build(
-    adapter: MachineAdapter, survey: Survey, program_files: ProgramFiles, files: set[str]
-) -> BuildIdentity:
+def _automatic_build(adapter: MachineAdapter, survey: Survey, program_files: ProgramFiles) -> BuildIdentity:
     schema, declared = adapter.schema, adapter.commands.declared
     commands: dict[str, object] = {
         name: (
@@ -116,22 +115,26 @@ def _automatic_build(
     program = Program(map(type, (machine, *adapter.parts)))
     for name, _ in settings_of(adapter):
         inputs[f"the setting {name}"] = checksum_in_build(attributes(machine)[name], program)
+    imported: set[str] = set()
     with suppress(Exception):  # Looking at an object can run any code of its class.
         reached = reached_by_commands(adapter, survey.named_functions)
         inputs["a table, an enum or a global setting"] = reached.values
         inputs[_INDIRECT] = reached.indirect
         inputs["the base of an exception, or the comparison of a dataclass"] = reached.classes
-        if imported := program_files.imported_by(reached.functions):
-            inputs["a module that a command imports inside a function"] = checksum_of_text(imported)
-            files = files | imported
+        imported = program_files.imported_by(reached.functions)
     declarations: dict[str, object] = {
         "the type of the state": {path: _stable(each) for path, each in schema.state.items()},
         "a declaration of the class": (declared.version, schema.retired, sorted(declared.skip)),
     }
     identity = BuildIdentity(Build(AUTOMATIC), *map(_checksums_of, (commands, inputs, declarations)))
-    by_effect = crc32(repr(identity.checksums).encode())
-    by_files = crc32(type(machine).__qualname__.encode(), checksum_of_text(files))
-    return identity._replace(build=AutomaticBuild(AUTOMATIC, by_effect or 1, by_files or 1))
+    sums = {Basis.WITHOUT_IMPORTS: crc32(repr(identity.checksums).encode())}
+    if imported:
+        identity.inputs.update(_checksums_of({_IMPORTED: checksum_of_text(imported)}))
+    sums[Basis.EFFECT] = crc32(repr(identity.checksums).encode())
+    files = program_files.imported_by_class() | imported
+    sums[Basis.FILES] = crc32(type(machine).__qualname__.encode(), checksum_of_text(files))
+    all_sources = tuple(sums[each] or 1 for each in Basis)
+    return identity._replace(build=AutomaticBuild(AUTOMATIC, all_sources[Basis.EFFECT], all_sources))
 
 
 def _stable(types: Types) -> Types:

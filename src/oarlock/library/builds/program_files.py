@@ -39,45 +39,47 @@ class _Import(NamedTuple):
 
 
 class ProgramFiles:
-    """Reads the `import` statements of a program, each file once."""
+    """Reads the `import` statements of a program, each file once.
 
-    def __init__(self) -> None:
-        self._imports: dict[_File, list[_Import]] = {}
+    Args:
+        used: The names that the commands use, including those of their functions.
+    """
 
-    def of_class(self, adapter: MachineAdapter, used: Container[str]) -> set[str]:
-        """Return the files of a class, of the modules to which they refer, and of those that it imports from.
+    def __init__(self, adapter: MachineAdapter, used: set[str]) -> None:
+        self._used, self._imports = used, dict[_File, list[_Import]]()
+        own = [_loaded(each) for each in source_modules(adapter, used, self._providers) if is_program(each)]
+        self._of_class = [*own, *(found for file in own for found in self._imported_in(file, used))]
 
-        Args:
-            used: The names that its commands use, including those of their functions.
-        """
-        modules = source_modules(adapter, used, lambda module: self._providers(module, used))
-        own = [_loaded(each) for each in modules if is_program(each)]
-        imported = [found for file in own for found in self._imported_in(file, used)]
-        return {each.path for each in (*own, *imported)}
+    def of_class(self) -> set[str]:
+        """Return the files of the class, of the modules to which they refer, and of those it imports from."""
+        return {each.path for each in self._of_class}
+
+    def imported_by_class(self) -> set[str]:
+        """Return those files with all that they import."""
+        return self._with_imports(self._of_class)
 
     def imported_by(self, functions: Iterable[FunctionType]) -> set[str]:
-        """Return the files that some functions import while they run, and those that these import in turn.
-
-        The imports in a function of such a file only count if one of the given functions uses its name.
-        """
-        left: list[_File] = []
-        used = {_AT_IMPORT}
+        """Return the files that some functions import while they run, with all that these import."""
+        files: list[_File] = []
         for each in functions:
-            used.update(name for code in codes_in(each.__code__) for name in code.co_names)
             names = {code.co_name for code in codes_in(each.__code__)}
-            left += self._imported_in(_loaded(each.__globals__.get("__name__", "")), names)
-        found: set[_File] = set()
+            files += self._imported_in(_loaded(each.__globals__.get("__name__", "")), names)
+        return self._with_imports(files)
+
+    def _with_imports(self, files: Iterable[_File]) -> set[str]:
+        """Follow the imports at the top of files, and in those functions whose names the commands use."""
+        left, found, functions = [*files], set[_File](), {_AT_IMPORT, *self._used}
         while left:
             if (file := left.pop()) not in found:
                 found.add(file)
-                left += self._imported_in(file, used)
+                left += self._imported_in(file, functions)
         return {each.path for each in found}
 
-    def _providers(self, module: str, used: Container[str]) -> Iterator[str]:
-        """Yield the modules from which a module imports some names. A constant does not know its module."""
+    def _providers(self, module: str) -> Iterator[str]:
+        """Yield the modules from which a module imports used names. A constant does not know its module."""
         own = globals_of(sys.modules.get(module))
         for each in self._imports_of(_loaded(module)):
-            is_used = each.name == "*" or (each.bound_as in used and each.bound_as in own)
+            is_used = each.name == "*" or (each.bound_as in self._used and each.bound_as in own)
             if is_used and each.function == _AT_IMPORT:
                 yield each.module
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from oarlock.library.versions.code_rules import is_quorum
 from oarlock.machine.built_in.sessions import MANAGEMENT
-from oarlock.machine.built_in.tenure import AUTOMATIC, BY_FILES, AutomaticBuild, Build, Tenure
+from oarlock.machine.built_in.tenure import AUTOMATIC, AutomaticBuild, Basis, Build, Tenure
 from oarlock.raft.types import Configuration, NodeId
 from oarlock.runtime.divergence import agreed_value
 
@@ -158,13 +158,13 @@ class Report(msgspec.Struct, frozen=True):
     """Its `Code.sources`."""
     bytecode: int = 0
     """A checksum of its code that no setting and no named constant changes."""
-    other_sources: int = 0
-    """The `AutomaticBuild.other_sources` of its build. It is 0 for any other build, and on Oarlock 0.11."""
+    all_sources: tuple[int, ...] = ()
+    """The checksum of its automatic build on each `Basis`. It is empty for any other, and on Oarlock 0.11."""
 
     @property
     def identity(self) -> Build:
-        if self.other_sources:
-            return AutomaticBuild(self.build, self.sources, self.other_sources)
+        if self.all_sources:
+            return AutomaticBuild(self.build, self.sources, self.all_sources)
         return Build(self.build, self.sources)
 
 
@@ -265,44 +265,47 @@ def successor(configuration: Configuration, tenure: Tenure, reports: Reports) ->
 # ---- Builds that differ between hosts
 
 
-def by_files(reports: Reports) -> dict[NodeId, Report]:
-    """Return the reports as they would be if source files identified the automatic builds."""
+def on_basis(basis: Basis, reports: Reports) -> dict[NodeId, Report]:
+    """Return the reports with the checksums that their automatic builds have on a basis."""
     return {
-        member: replace(
-            each, sources=each.other_sources, other_sources=each.sources, commands=(BY_FILES, *each.commands)
-        )
-        if each.other_sources
+        member: replace(each, sources=each.all_sources[basis], commands=(int(basis), *each.commands))
+        if basis and each.all_sources
         else each
         for member, each in reports.items()
     }
 
 
-def goes_by_files(
+def wanted_basis(
     configuration: Configuration, tenure: Tenure, reports: Reports, *, is_lasting: bool
-) -> bool:
-    """Whether all further decisions are made from the reports `by_files`.
+) -> Basis:
+    """Return the basis on which all further decisions are made.
 
-    A value that differs between hosts gives each one its own automatic build. Their source files still tell
-    an edit, but not a changed setting. So they only count while no majority shares an automatic build.
+    A value that differs between hosts gives each one its own automatic build. Another basis then still tells
+    some edits, but not all. So members leave a basis only for a split, and return once a majority shares it.
 
     Args:
         is_lasting: See `must_open`.
     """
-    if _has_member_of_0_11(reports) or _has_majority(configuration, _reliable(reports)):
-        return False
-    if tenure.is_by_files:
-        return True
-    if not tenure.build:
-        return _has_majority(configuration, by_files(_automatic_voters(configuration, reports)))
-    if not is_split(configuration, tenure, reports) or is_split(configuration, tenure, by_files(reports)):
-        return False
-    # With two voters, a rolling change of a setting looks the same, and the build in force still covers it.
-    return is_lasting or len(configuration.voters) > 2
+    if _has_member_of_0_11(reports):
+        return Basis.EFFECT
+    # With two voters, a rolling change of a setting looks like a split, and the build in force covers it.
+    may_leave = is_lasting or len(configuration.voters) > 2
+    for basis in Basis:
+        view = on_basis(basis, reports)
+        if not tenure.build:
+            is_suitable = _has_majority(configuration, _automatic_voters(configuration, view))
+        elif basis < tenure.basis:
+            is_suitable = _has_majority(configuration, _reliable(view))
+        else:
+            is_suitable = (basis == tenure.basis or may_leave) and not is_split(configuration, tenure, view)
+        if is_suitable:
+            return basis
+    return tenure.basis
 
 
 def _has_member_of_0_11(reports: Reports) -> bool:  # compat-peer: 0.11
-    """Whether a member with an automatic build would stand by in every tenure that goes by source files."""
-    return any(each.build == AUTOMATIC and not each.other_sources for each in reports.values())
+    """Whether a member with an automatic build knows only the usual basis."""
+    return any(each.build == AUTOMATIC and not each.all_sources for each in reports.values())
 
 
 def _has_majority(configuration: Configuration, reports: Reports) -> bool:
@@ -357,7 +360,7 @@ def must_open(configuration: Configuration, tenure: Tenure, reports: Reports, *,
     executors = _in_force(_having(_reliable(reports), Condition.CURRENT), tenure)
     if executors and all(each.lacks_snapshots for each in executors.values()):
         return True
-    if tenure.is_by_files and _has_member_of_0_11(reports):  # compat-peer: 0.11, in a rollback
+    if tenure.basis and _has_member_of_0_11(reports):  # compat-peer: 0.11, in a rollback
         voters = _automatic_voters(configuration, reports)
         return bool(voters) and not _has_majority(configuration, voters)
     # Different edits, as in a deployment beside a canary, may well give different answers.
@@ -432,8 +435,9 @@ def proposal(
         return None  # Such a member knows better whether it can write the snapshot, or go on.
     if (following := next_tenure(configuration, tenure, reports)) is not None:
         return following
-    # compat-data: 0.7, whose tenures name no source files
-    lacks_sources = tenure.names(own.identity) and tenure.sources != own.sources
+    # compat-data: 0.7, whose tenures name no source files; 0.11, whose builds were all `WITHOUT_IMPORTS`
+    is_vague = (tenure.sources, tenure.basis) != (own.sources, Basis.of(own.commands))
+    lacks_sources = tenure.names(own.identity) and is_vague
     if lacks_sources and not tenure.is_paused and wanted_build(configuration, reports) == own.identity:
         return _tenure_of(own, tenure)
     return None

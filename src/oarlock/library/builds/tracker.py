@@ -20,6 +20,7 @@ from oarlock.machine.backends.entries import EXECUTED_PREFIX, Subject, decode_ex
 from oarlock.machine.built_in.tenure import (
     AUTOMATIC,
     BEGIN_TENURE_PREFIX,
+    Basis,
     Build,
     Tenure,
     decode_tenure,
@@ -184,7 +185,9 @@ class BuildTracker:
         is_other = self.own.is_automatic and tenure.build == AUTOMATIC and not tenure.allows(self.own)
         if not is_other:
             return ""
-        return "the source files" if tenure.is_by_files else self.identity.difference(tenure.commands)
+        return (
+            "the source files" if tenure.basis is Basis.FILES else self.identity.difference(tenure.commands)
+        )
 
     def note_outdated(self, is_outdated: bool) -> None:
         if is_outdated or self._is_outdated:

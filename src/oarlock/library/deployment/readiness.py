@@ -13,7 +13,7 @@ from oarlock.library.connections import setup_problem
 from oarlock.library.deployment.roster import Roster
 from oarlock.library.versions.code_rules import is_quorum
 from oarlock.library.versions.rollout import MIGRATING
-from oarlock.machine.built_in.tenure import AUTOMATIC, Build, Tenure
+from oarlock.machine.built_in.tenure import AUTOMATIC, Basis, Build, Tenure
 from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.replacement import is_lost_voter
 from oarlock.runtime.startup import Step
@@ -40,6 +40,15 @@ _SAME_FILES = (
     "value, sort what comes from a set, keep a value that commands do not depend on out of them, or pass "
     "`build=False`"
 )
+_UNCOVERED = {
+    Basis.FILES: (
+        "the build covers the source files, but not the settings, so changing one can take answers back"
+    ),
+    Basis.WITHOUT_IMPORTS: (
+        "the build does not cover the files that commands import inside functions, so editing one can take "
+        "answers back"
+    ),
+}
 _BEFORE_UPGRADE = ". They would run before its upgrades, so accept only a build that suits the earlier state"
 
 
@@ -110,12 +119,9 @@ class Readiness:
         return "" if other is None else identity.difference(other.commands)
 
     def _uncovered(self) -> str:
-        """Return what the build in force leaves out because it goes by source files, and why; or ""."""
-        if not self._roster.tracker.latest.is_by_files:
+        """Return what the build in force leaves out because it differs between hosts, or ""."""
+        if (text := _UNCOVERED.get(self._roster.tracker.latest.basis)) is None:
             return ""
-        text = (
-            "the build covers the source files, but not the settings, so changing one can take answers back"
-        )
         if difference := self._difference_between_hosts():
             return f"{text}. The hosts differ in {difference}: make that the same on all of them"
         return text

@@ -48,7 +48,7 @@ class Roster:
 
     Attributes:
         leaving: The members that this one is about to stop or to remove.
-        reports: What the members have reported, `rules.by_files` if that is how their builds are told apart.
+        reports: What the members have reported, on the `rules.wanted_basis`.
         servers: The members to which calls can be forwarded, possibly including this one.
         was_ready: Whether the member has been healthy. It then stays so during a switch, while calls wait.
         is_stuck: Whether the latest attempt to write a snapshot for another build has failed.
@@ -159,12 +159,10 @@ class Roster:
     def _compared(self, reports: dict[NodeId, Report]) -> dict[NodeId, Report]:
         """Return the reports with the checksums by which builds are told apart now, and time a split."""
         configuration, latest = self.runtime.configuration, self.tracker.latest
-        compared = reports
-        if rules.goes_by_files(configuration, latest, reports, is_lasting=self.is_split_lasting):
-            compared = rules.by_files(reports)
-        is_split = rules.is_split(configuration, latest, compared if latest.is_by_files else reports)
+        is_split = rules.is_split(configuration, latest, rules.on_basis(latest.basis, reports))
         self._split_since = min(self._split_since, self._clock()) if is_split else math.inf
-        return compared
+        basis = rules.wanted_basis(configuration, latest, reports, is_lasting=self.is_split_lasting)
+        return rules.on_basis(basis, reports)
 
     def _report(self) -> Report:
         runtime, tracker = self.runtime, self.tracker
@@ -191,7 +189,7 @@ class Roster:
             executed=self._last_executed() if tracker.own.is_automatic else 0,
             files=self._machine.code.sources,
             bytecode=self._machine.bytecode,
-            other_sources=tracker.own.other_sources if isinstance(tracker.own, AutomaticBuild) else 0,
+            all_sources=tracker.own.all_sources if isinstance(tracker.own, AutomaticBuild) else (),
         )
 
     def _last_executed(self) -> int:

@@ -7,6 +7,7 @@ proposer submits it again. So a build never gets a command that only another bui
 
 from __future__ import annotations
 
+import enum
 from typing import NamedTuple, Self
 
 import msgspec
@@ -19,8 +20,22 @@ BEGIN_TENURE_PREFIX = b"\x92" + msgspec.msgpack.encode(BEGIN_TENURE)
 """The first bytes of that command, by which it can be found without decoding every entry."""
 AUTOMATIC = "(automatic)"
 """The name of every build that a member derives from its class. Such builds differ in `Build.sources`."""
-BY_FILES = 0
-"""The first of `Tenure.commands`, if source files identify the automatic build of that tenure."""
+
+
+class Basis(enum.IntEnum):
+    """What tells automatic builds apart. A later one only counts while no majority shares an earlier one."""
+
+    EFFECT = 0
+    """All that is known to decide the effect of commands."""
+    FILES = 1
+    """The source files, for hosts that differ in a setting."""
+    WITHOUT_IMPORTS = 2
+    """The first without the files that commands import inside functions, for hosts that differ in those."""
+
+    @classmethod
+    def of(cls, commands: tuple[int, ...]) -> Basis:
+        """Return the basis of a tenure, whose `commands` begin with its number unless it is the usual one."""
+        return cls(commands[0]) if commands and commands[0] < len(cls) else cls.EFFECT
 
 
 class Build(NamedTuple):
@@ -48,23 +63,20 @@ class Build(NamedTuple):
 
 
 class AutomaticBuild(Build):
-    """An automatic build, which has two checksums: of what decides the effect of commands, and of its files.
+    """An automatic build, which has a checksum for each `Basis`. A tenure can name it by any of them.
 
-    A tenure can name it by either. Members compare and exchange it as a `Build`, without the `other_sources`.
-
-    Attributes:
-        other_sources: The checksum that is not in `sources`, or 0 if that is unknown.
+    Members compare and exchange it as a `Build`, with only one of those.
     """
 
-    other_sources: int
+    all_sources: tuple[int, ...]
 
-    def __new__(cls, name: str, sources: int, other_sources: int = 0) -> Self:
+    def __new__(cls, name: str, sources: int, all_sources: tuple[int, ...] = ()) -> Self:
         build = super().__new__(cls, name, sources)
-        build.other_sources = other_sources
+        build.all_sources = all_sources
         return build
 
     def is_known_as(self, other: tuple[str, int]) -> bool:
-        return self.matches(other) or (self.other_sources > 0 and other == (self.name, self.other_sources))
+        return any(Build(self.name, each).matches(other) for each in self.all_sources)
 
 
 class Tenure(msgspec.Struct, array_like=True, frozen=True):
@@ -89,9 +101,8 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
         return self.number if self.build or self.is_paused else 0
 
     @property
-    def is_by_files(self) -> bool:
-        """Whether an automatic build is in force that only its source files identify, and no setting."""
-        return self.build == AUTOMATIC and self.commands[:1] == (BY_FILES,)
+    def basis(self) -> Basis:
+        return Basis.of(self.commands)
 
     def allows(self, build: Build) -> bool:
         """Whether a member with this build may execute the commands of this tenure."""

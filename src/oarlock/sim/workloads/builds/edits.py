@@ -74,7 +74,7 @@ class EditsWorkload(BuildsWorkload):
         self._records[process.host].note_applied(process.applied_index)
         if (tenure := process.tracker.tenure).number > self.tenures and not tenure.build:
             self.build_counts["tenures in which all execute"] += 1
-        elif tenure.number > self.tenures and tenure.is_by_files:
+        elif tenure.number > self.tenures and tenure.basis:
             self.build_counts["tenures by source files"] += 1
         super().applied(process)
 

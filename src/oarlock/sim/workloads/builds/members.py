@@ -163,7 +163,7 @@ class BuildMembers(ABC):
         own = self.processes[host].tracker.own
         self.deployer.identities[own] = build
         if isinstance(own, AutomaticBuild):
-            self.deployer.identities[Build(own.name, own.other_sources)] = build
+            self.deployer.identities |= {Build(own.name, each): build for each in own.all_sources}
         return self.processes[host]
 
     def make_process(self, machine: StateMachine, build: str) -> BuildMember:
