@@ -1,9 +1,9 @@
 """`Failure`: transmits an exception from a member to a client.
 
 The member sends the name of the exception's class, the arguments and the attributes. The client rebuilds the
-exception if its class is allowed, and otherwise raises `CommandFailed`. The client never imports a module to
-rebuild an exception, and never calls a constructor that is written in Python. Oarlock's own exceptions have
-pinned names (`oarlock.library.remote.wire_names`), and are always allowed.
+exception if its class is allowed, and otherwise raises `CommandFailed`. It runs no import for that, other
+than a `lazy import` of the state machine's module, and no constructor that is written in Python.
+Oarlock's own exceptions have pinned names (`oarlock.library.remote.wire_names`), and are always allowed.
 
 Each argument and attribute is sent as a scalar or as text. If it is data, it is also sent exactly
 (`oarlock.library.remote.exception_data`), and the text is for a client that cannot rebuild it.
@@ -26,6 +26,7 @@ from oarlock.library.remote.exception_content import ITEMS, content_of, rebuilt,
 from oarlock.library.remote.exception_content import FindClass as FindClass
 from oarlock.library.remote.exception_data import NOTES_MAX, DataEncoder, decode_data, is_record_or_enum
 from oarlock.library.type_reference import module_of
+from oarlock.machine.analysis.lazy_imports import run_lazy_import
 from oarlock.machine.error_texts import FRAMES
 
 _TEXT_MAX = 10_000
@@ -64,17 +65,31 @@ def known_to(machines: Collection[object]) -> FindClass:
     modules = {kind.__module__ for machine in machines for kind in type(machine).__mro__}
     scopes: list[Mapping[str, Any]] = [vars(kind) for machine in machines for kind in type(machine).__mro__]
     scopes += [vars(sys.modules[name]) for name in sorted(modules) if name in sys.modules]
-    candidates = [*vars(builtins).values(), *vars(errors).values(), validation_error()]
-    candidates += [value for scope in scopes for value in scope.values()]
-    kinds = [each for each in candidates if issubclass(type(each), type)]  # `isinstance` wakes proxies.
 
     def find(module: str, name: str) -> type | None:
+        candidates = [*vars(builtins).values(), *vars(errors).values(), validation_error()]
+        candidates += [value for scope in scopes for value in [*scope.values()]]
+        kinds = [each for each in candidates if issubclass(type(each), type)]  # `isinstance` wakes proxies.
         named = {module_of(kind): kind for kind in kinds if kind.__qualname__ == name and _is_accepted(kind)}
         # One side may run the state machine's module as its main program.
         own = [kind for each, kind in named.items() if each in modules - {"builtins"}]
         return named.get(module, own[-1] if own else None)
 
-    return find
+    return with_lazy_imports(find, machines)
+
+
+def with_lazy_imports(find: FindClass, machines: Collection[object]) -> FindClass:
+    """Also find the classes that the state machine's modules import lazily, and have not used yet."""
+    modules = sorted({kind.__module__ for machine in machines for kind in type(machine).__mro__})
+
+    def find_after_import(module: str, name: str) -> Any:
+        if (found := find(module, name)) is not None:
+            return found
+        for each in modules:
+            run_lazy_import(each, name)
+        return find(module, name)
+
+    return find_after_import
 
 
 def _is_accepted(kind: Any) -> bool:

@@ -31,7 +31,7 @@ from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.channel import Channel
-from oarlock.library.remote.failures import Failure, any_imported
+from oarlock.library.remote.failures import Failure, FindClass, any_imported, with_lazy_imports
 from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.messages import Listen, NextCommands, Request, Result, encode, frame
 from oarlock.library.remote.pool import PooledLink
@@ -100,8 +100,10 @@ class SharedLink(PooledLink):
         updated_at: When the link's latest report arrived, on the event loop's clock.
     """
 
-    def __init__(self, directory: Path, start: Start, seen: Seen, removals: Removals) -> None:
-        super().__init__(any_imported, seen)
+    def __init__(
+        self, directory: Path, start: Start, find_class: FindClass, seen: Seen, removals: Removals
+    ) -> None:
+        super().__init__(find_class, seen)
         self._updates: list[StatusUpdate] = []
         self.updated_at = 0.0
         self._removals = removals
@@ -379,6 +381,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
             os.fsencode(self._directory), greeting, Program.current(), assembly.secrets, assembly.backups
         )
         self._removals: Removals = {}
+        self._find_class = with_lazy_imports(any_imported, [machine.backend.machine, *machine.parts])
         self._listener_check = ListenerCheck(
             greeting.settings.build, greeting.code, type(machine.backend.machine)
         )
@@ -392,7 +395,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
                 "program before it starts: move such calls into functions, or below `if __name__ == "
                 '"__main__":`'
             )
-        return SharedLink(self._directory, self._start, self._seen, self._removals)
+        return SharedLink(self._directory, self._start, self._find_class, self._seen, self._removals)
 
     async def start(self) -> None:
         """Wait until the member has started. Do nothing when called inside the member's own process."""

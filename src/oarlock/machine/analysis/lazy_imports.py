@@ -35,6 +35,12 @@ def run_lazy_imports(function: FunctionType) -> bool:
     return has_bound
 
 
+def run_lazy_import(module: str, name: str) -> None:
+    """Bind one name of a loaded module, if the module imports it lazily."""
+    with suppress(Exception):
+        _bind(globals_of(loaded_module(module)), name)
+
+
 def _bind(scope: dict[str, Any], name: str) -> bool:
     if type(scope.get(name)) is LazyImport:
         scope[name] = scope[name].resolve()
