@@ -11,6 +11,7 @@ import oarlock
 from oarlock.batteries import Counter, List
 from oarlock.client import Client
 from oarlock.machine.adapter import MachineAdapter
+from oarlock.machine.encoding import type_tree
 from oarlock.machine.encoding.codec import Codec
 from oarlock.machine.values.calls import spec_of
 
@@ -79,6 +80,18 @@ def test_a_recursive_alias_is_explained_and_works_in_a_model() -> None:
     model = pydantic.create_model("Forest", trees=(Tree, ...))
     spec, forest = spec_of(List.pop, List[model]()), model(trees=[1, [2]])
     assert spec.results.decode(spec.results.encode(forest)) == forest
+
+
+def test_an_alias_that_names_itself_in_quotes_is_explained() -> None:
+    with pytest.raises(oarlock.UsageError, match=r"the name JsonValue is in quotes.*write Any"):
+        replica(List[pydantic.JsonValue]())
+
+
+def test_a_recursive_alias_is_not_opened_until_the_stack_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    opened, value_of = [], type_tree.value_of
+    monkeypatch.setattr(type_tree, "value_of", lambda hint: opened.append(hint) or value_of(hint))
+    type_tree.tree_of(pydantic.create_model("Document", content=(pydantic.JsonValue, None)))
+    assert opened == [pydantic.JsonValue]
 
 
 CALLS = {

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import enum
+import re
 import types
 import typing
 from collections import abc
@@ -298,9 +299,22 @@ def check(tree: Tree) -> None:
         if each.native is not None:
             continue
         if each.kind is Kind.LEAF:
-            msgpack_decoder(each.annotation, from_fields)
+            _check_in_msgspec(each.annotation)
         elif each.kind is Kind.CHOICE:
-            msgpack_decoder(_without_records(each), from_fields)
+            _check_in_msgspec(_without_records(each))
+
+
+def _check_in_msgspec(annotation: Any) -> None:
+    try:
+        msgpack_decoder(annotation, from_fields)
+    except TypeError as error:
+        # Pydantic's `JsonValue` refers to itself by a name in quotes, which msgspec does not look up.
+        if (quoted := re.match(r"Type ''(.+)'' is not supported", str(error))) is None:
+            raise
+        raise TypeError(
+            f"the name {quoted[1]} is in quotes, which cannot be evaluated there. If it is an alias that "
+            "refers to itself, write Any at that place, or make it the field of a Pydantic model"
+        ) from None
 
 
 def _check_readable_twice(tree: Tree, seen: set[type]) -> None:
