@@ -86,6 +86,11 @@ class Methods:
         method = self._by_name.get(name)
         return msgspec.msgpack.decode if method is None else method.spec.results.decode
 
+    def query_named(self, name: str) -> tuple[StateMachine, Callable[..., Any]] | None:
+        """Return the state machine and the function of a query, if there is one."""
+        method = self._by_name.get(name)
+        return (method.machine, method.function) if method and kind_of(method.function) == "query" else None
+
     def prepare_query(self, call: bytes, bytes_max: int | None = None) -> PreparedQuery:
         """Validate an encoded query call. Raises `UsageError` for a wrong name or wrong arguments."""
         try:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import dis
+from bisect import bisect_left
+from collections.abc import Iterator
 from functools import lru_cache
+from inspect import CO_GENERATOR
 from types import CodeType
 from typing import NamedTuple
 
 _FILLERS = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "TO_BOOL")
 _LOADS_OF_NAMES = ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR", "LOAD_SUPER_ATTR", "LOAD_FAST", "LOAD_NAME")
+_ENDS_OF_PATHS = ("RETURN_VALUE", "RAISE_VARARGS", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
 
 type Place = tuple[int, int]
 """A line and a column."""
@@ -54,8 +58,8 @@ class Mention(NamedTuple):
     """Where the call of the name ends, if it is called."""
     entered_until: Place | None
     """Where the `with` block ends that enters the result of this call, if there is one."""
-    is_conditional: bool
-    """Whether an `if` can skip it."""
+    step: int
+    """The number of the instruction that calls the name, or otherwise of the one that loads it."""
 
 
 def mentions_in(code: CodeType) -> list[Mention]:
@@ -65,10 +69,7 @@ def mentions_in(code: CodeType) -> list[Mention]:
     for number, step in enumerate(steps):
         if step.opname.startswith("CALL"):
             calls.setdefault(_span_of(step)[0], []).append(number)
-    skipped_until = 0
     for number, step in enumerate(steps):
-        if "_IF_" in step.opname:
-            skipped_until = max(skipped_until, step.jump_target or 0)
         if not step.opname.startswith(_LOADS_OF_NAMES):
             continue
         attribute = steps[number + 1].argval if steps[number + 1].opname == "LOAD_ATTR" else ""
@@ -79,9 +80,43 @@ def mentions_in(code: CodeType) -> list[Mention]:
         exits = [each for each in later[1:] if _span_of(steps[each])[1] == called_until]
         entered_until = _end_of_loads(steps[number : exits[-1]]) if exits else None
         found.append(
-            Mention(step.argval, attribute, end, called_until, entered_until, step.offset < skipped_until)
+            Mention(step.argval, attribute, end, called_until, entered_until, later[0] if later else number)
         )
     return found
+
+
+class Bypass(NamedTuple):
+    """What a function can do without having got past a mention."""
+
+    places: set[Place]
+    """Where the names end that it can load, also in the functions that it can define."""
+    hands_back: bool
+    """Whether it can return or, if it is a generator, yield. An exception does not count."""
+
+
+def bypass_of(code: CodeType, mention: Mention, *, with_handlers: bool = True) -> Bypass:
+    """Follow all jumps and exception handlers from the start of a function, but not beyond a mention."""
+    steps, handlers = steps_of(code), dis.Bytecode(code).exception_entries  # type: ignore[attr-defined]
+    offsets, left, seen = [each.offset for each in steps], [0], set()
+    while left:
+        if (number := bisect_left(offsets, left.pop())) in seen or number == len(steps):
+            continue
+        seen.add(number)
+        step = steps[number]
+        left += [each.target for each in handlers if with_handlers and each.start <= step.offset < each.end]
+        left += [] if step.jump_target is None else [step.jump_target]
+        left += [] if number == mention.step or step.opname.startswith(_ENDS_OF_PATHS) else [step.offset + 1]
+    reached = [steps[each] for each in seen]
+    end = "YIELD_VALUE" if code.co_flags & CO_GENERATOR else "RETURN_VALUE"
+    return Bypass({*_places_of_loads(reached)}, any(each.opname == end for each in reached))
+
+
+def _places_of_loads(steps: list[dis.Instruction]) -> Iterator[Place]:
+    for step in steps:
+        if type(step.argval) is CodeType:
+            yield from _places_of_loads(steps_of(step.argval))
+        elif step.opname.startswith(_LOADS_OF_NAMES):
+            yield _span_of(step)[1]
 
 
 def _end_of_loads(steps: list[dis.Instruction]) -> Place:

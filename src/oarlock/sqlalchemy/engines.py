@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, cast
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from oarlock.errors import UsageError
 from oarlock.machine.encoding.table_models import related_row_finders
@@ -40,6 +40,8 @@ _OTHER_ENGINE = (
 )
 
 _engines: WeakKeyDictionary[Database, Engine] = WeakKeyDictionary()
+with_our_dialect: WeakSet[Engine] = WeakSet()
+"""Includes those that the program has created: see `oarlock.library.context.listeners`."""
 
 
 def engine(machine: SqliteMachine) -> Engine:
@@ -109,6 +111,10 @@ class Dialect(SQLiteDialect_pysqlite):
     @classmethod
     def get_pool_class(cls, url: Any) -> Any:
         return QueuePool  # It accepts all the pool options that a program may have set for a SQLite file.
+
+    @classmethod
+    def engine_created(cls, engine: Engine) -> None:
+        with_our_dialect.add(engine)
 
     def serve(self, machine: SqliteMachine) -> None:
         """Prepare to check the models against a state machine's tables, and to warn its member."""

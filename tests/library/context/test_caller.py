@@ -58,6 +58,12 @@ class Office(oarlock.StateMachine):
     def size(self) -> int:
         return len(self.rows)
 
+    @oarlock.query
+    def unnoticed(self) -> list[str]:
+        """No analysis can tell which variable this reads."""
+        tenant = globals()["tenant".upper()].get()
+        return sorted(number for who, number in self.rows if tenant in (None, who))
+
 
 class Base(DeclarativeBase):
     pass
@@ -189,15 +195,51 @@ async def test_waiting_watches_keep_their_own_variables(members: Members, kind: 
 
 
 @plain_only
-async def test_watches_of_a_query_without_variables_share_one_evaluation(members: Members) -> None:
-    replica, waiting = await members.start("a", Office), []
-    for who in ("ann", "bob"):
-        with TENANT.set(who):
+async def test_watches_share_one_evaluation_if_the_variables_of_the_program_are_equal(
+    members: Members,
+) -> None:
+    replica, of_library = await members.start("a", Office), ContextVar[int]("request")
+    waiting = [asyncio.ensure_future(members.connect("a", Office).watch(Office.size).wait_while(0, PATIENCE))]
+    for number, who in enumerate(["ann", "ANN".lower(), None, None]):
+        with TENANT.set(who), of_library.set(number):
             waiting.append(asyncio.ensure_future(replica.watch(Office.size).wait_while(0, PATIENCE)))
-    await members.until_waiting(2)
-    assert len(replica._access.frontend.waits._groups) == 1
+    await members.until_waiting(5)
+    # A remote caller has another limit on the result's size.
+    assert sorted(len(each.waiters) for each in replica._access.frontend.waits._groups.values()) == [1, 2, 2]
     await replica.submit(Office.add, "ann", "ann-1")
-    assert await asyncio.gather(*waiting) == [1, 1]
+    assert await asyncio.gather(*waiting) == [1] * 5
+
+
+@plain_only
+async def test_a_watch_has_its_own_variable_even_if_the_analysis_misses_it(members: Members) -> None:
+    assert not CallerVariables().of(Office(), Office.unnoticed).used
+    with TENANT.set("ann"):
+        replica = await members.start("a", Office)
+    waiting = {}
+    for who in ("ann", "bob", None):
+        with TENANT.set(who):
+            waiting[who] = asyncio.ensure_future(replica.watch(Office.unnoticed).wait_while([], PATIENCE))
+    await members.until_waiting(3)
+    await replica.submit(Office.add, "cy", "cy-1")
+    assert await waiting[None] == ["cy-1"]
+    await fill(replica, Office)
+    assert [await waiting["ann"], await waiting["bob"]] == [["ann-1"], ["bob-1"]]
+
+
+@pytest.mark.not_with("shared", "standby")
+async def test_a_remote_read_never_gets_the_variable_of_whoever_started_the_member(
+    members: Members, kind: Any
+) -> None:
+    with TENANT.set("ann"):
+        replica = await members.start("a", kind)
+    await fill(replica, kind)
+    client = members.connect("a", kind)
+    for read in reads_of(client, kind.invoices):
+        with pytest.raises(oarlock.UsageError, match=r"'tenant', .* has started the member"):
+            await read()
+    assert [await read() for read in reads_of(client, kind.of, "bob")] == [["bob-1"]] * 4
+    assert [await read() for read in reads_of(client, kind.size)] == [2] * 4
+    assert [await read() for read in reads_of(replica, kind.invoices)] == [["ann-1", "bob-1"]] * 4
 
 
 @plain_only

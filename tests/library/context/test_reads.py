@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import wraps
@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 from flask import Flask, current_app, g
-from sqlalchemy import event, select
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from sqlalchemy import Engine, bindparam, create_engine, event, select
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 from werkzeug.local import LocalProxy
 
 import oarlock
@@ -22,6 +22,7 @@ from oarlock.library.context.caller import CallerVariables
 from oarlock.library.context.reads import variables_of
 from oarlock.machine.declare import queries_of
 from oarlock.sqlalchemy import engine
+from oarlock.sqlalchemy.engines import URL
 from tests.library.context import tenancy
 
 TENANT: ContextVar[Any] = ContextVar("tenant", default=None)
@@ -78,6 +79,28 @@ def acting_as(who: str | None) -> Iterator[None]:
         yield
     finally:
         TENANT.reset(token)
+
+
+@contextmanager
+def maybe_as(who: str) -> Iterator[None]:
+    if not who:
+        yield
+        return
+    with TENANT.set(who):
+        yield
+
+
+def enter(who: str) -> None:
+    if not who:
+        return
+    TENANT.set(who)
+
+
+def enter_or_raise(who: str) -> None:
+    if who:
+        TENANT.set(who)
+    else:
+        raise ValueError(who)
 
 
 class Scope:
@@ -198,6 +221,59 @@ class Shop(oarlock.StateMachine):
         return read()
 
     @oarlock.query
+    def inherits_beside_an_else(self, who: str) -> Any:
+        if not who:
+            limit = 1
+        else:
+            limit = 2
+            TENANT.set(who)
+        return read(), limit
+
+    @oarlock.query
+    def inherits_after_an_early_return(self, who: str) -> Any:
+        enter(who)
+        return read()
+
+    @oarlock.query
+    def inherits_after_an_early_yield(self, who: str) -> Any:
+        with maybe_as(who):
+            return read()
+
+    @oarlock.query
+    def inherits_beside_a_conditional_expression(self, who: str) -> Any:
+        with nullcontext() if not who else TENANT.set(who):
+            return sorted(read() for _ in self.orders)
+
+    @oarlock.query
+    def inherits_after_an_empty_loop(self, names: list[str]) -> Any:
+        for who in names:
+            TENANT.set(who)
+        return read()
+
+    @oarlock.query
+    def inherits_after_an_exception(self, names: list[str]) -> Any:
+        with suppress(IndexError):
+            TENANT.set(names[0])
+        return read()
+
+    @oarlock.query
+    def inherits_by_a_computed_name(self, how: str) -> Any:
+        return getattr(self, f"_{how}")()
+
+    @oarlock.query
+    def sets_after_other_branches(self, who: str) -> Any:
+        if not self.orders:
+            return None
+        limit = 1 if who else 2
+        with TENANT.set(who):
+            return read(), limit
+
+    @oarlock.query
+    def sets_or_raises(self, who: str) -> Any:
+        enter_or_raise(who)
+        return read()
+
+    @oarlock.query
     def sets_plainly(self, who: str) -> Any:
         if not who:
             raise ValueError(who)
@@ -263,6 +339,33 @@ def test_a_query_inherits_what_it_reads_without_having_set_it(query: Any) -> Non
     expected = {"sets": ((TENANT,), ()), "ignores": ((), ())}
     word = query.__name__.partition("_")[0]
     assert variables_of(Shop(), query)[:2] == expected.get(word, ((TENANT,), (TENANT,)))
+
+
+def test_a_special_method_of_the_state_counts() -> None:
+    class Rows:
+        def __iter__(self) -> Iterator[Any]:
+            yield TENANT.get()
+
+    class Table(oarlock.StateMachine):
+        def __init__(self) -> None:
+            self.rows = Rows()
+
+        @oarlock.query
+        def listed(self) -> Any:
+            return sorted(self.rows)
+
+        @oarlock.query
+        def maybe_of(self, who: str) -> Any:
+            with maybe_as(who):
+                return sorted(self.rows)
+
+        @oarlock.query
+        def of(self, who: str) -> Any:
+            with acting_as(who):
+                return sorted(self.rows)
+
+    found = [variables_of(Table(), each).inherited for each in (Table.listed, Table.maybe_of, Table.of)]
+    assert found == [(TENANT,), (TENANT,), ()]
 
 
 def test_a_variable_is_found_in_a_module_in_a_part_and_in_an_override() -> None:
@@ -331,6 +434,47 @@ class Notes(oarlock.SqliteMachine):
         return len(self.db.execute("select * from notes").fetchall())
 
 
+class TenantSession(Session):
+    def scalars(self, statement: Any, *arguments: Any, **options: Any) -> Any:
+        return super().scalars(statement.where(Note.text == TENANT.get()), *arguments, **options)
+
+
+OWN_NOTES = select(Note).where(Note.text == bindparam("text", callable_=read))
+tenant_sessions = scoped_session(sessionmaker(class_=TenantSession))
+other_engine = create_engine("sqlite://")
+other_sessions = sessionmaker(other_engine)
+own_engine = create_engine(URL)
+
+
+class Indirect(oarlock.SqliteMachine):
+    schema = Notes.schema
+
+    @oarlock.query
+    def by_statement(self) -> int:
+        return len(Session(engine(self)).scalars(OWN_NOTES).all())
+
+    @oarlock.query
+    def by_session_class(self) -> int:
+        return len(tenant_sessions(bind=engine(self)).scalars(select(Note)).all())
+
+    @oarlock.query
+    def rebound(self) -> int:
+        return other_sessions(bind=engine(self)).query(Note).count()
+
+
+@pytest.mark.parametrize("query", [Indirect.by_statement, Indirect.by_session_class])
+def test_the_code_inside_an_object_of_sqlalchemy_counts(query: Any) -> None:
+    assert TENANT in variables_of(Indirect(), query).inherited
+
+
+def test_the_session_factory_of_another_database_counts_for_a_query_that_uses_it() -> None:
+    event.listen(other_sessions, "after_begin", listener := lambda *_: read())
+    try:
+        assert TENANT in variables_of(Indirect(), Indirect.rebound).inherited
+    finally:
+        event.remove(other_sessions, "after_begin", listener)
+
+
 class CallableListener:
     def __call__(self, *_: object) -> None:
         read()
@@ -342,6 +486,10 @@ class CallableListener:
         (Session, "do_orm_execute", lambda state: read(), True),
         (Session, "do_orm_execute", CallableListener(), True),
         (Note, "load", lambda note, context: read(), True),
+        (Engine, "before_cursor_execute", lambda *_: read(), True),
+        (own_engine, "engine_connect", lambda connection: read(), True),
+        (other_engine, "before_cursor_execute", lambda *_: read(), False),
+        (other_sessions, "after_begin", lambda *_: read(), False),
         (Session, "before_flush", lambda session, context, instances: read(), False),
     ],
 )

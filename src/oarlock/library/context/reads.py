@@ -14,21 +14,28 @@ from itertools import islice
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple, get_args, get_origin
 
+from oarlock.library.context.holders import globals_of_program
 from oarlock.library.context.listeners import listeners_of_reads
+from oarlock.library.context.orm_objects import code_in, makers_of_other_databases
 from oarlock.library.context.settings import Names, sets_before_reading
 from oarlock.machine.analysis.contents import Program, globals_of, is_machine, owner_of, walk
 from oarlock.machine.analysis.reach import Reach
-from oarlock.machine.analysis.uses import attributes_of, codes_in, names_in
+from oarlock.machine.analysis.uses import CONSTRUCTORS, attributes_of, codes_in, names_in
 from oarlock.machine.annotations import attribute_hints, parts_of, type_hints
 from oarlock.machine.context import context_of_definition
 from oarlock.machine.declare import kind_of
 from oarlock.machine.direct_calls import original_function
 from oarlock.machine.encoding.graph import attributes
-from oarlock.machine.instructions import mentions_in
+from oarlock.machine.instructions import bypass_of, mentions_in
 from oarlock.machine.parts import by_prefix
 
 _ORMS = ("sqlalchemy", "sqlmodel")
 _OF_CONTAINERS = frozenset(name for each in (dict, list, set, str) for name in dir(each))
+_NOT_OF_READS = CONSTRUCTORS | {
+    *("__enter__", "__exit__", "__setattr__", "__delattr__", "__setitem__", "__delitem__", "__del__"),
+    *("__init_subclass__", "__annotate__", "__annotate_func__"),
+}
+"""The special methods that only count if a query names their class."""
 _VALUES_MAX = 1000
 """How many values of one global or attribute are searched for variables."""
 
@@ -46,10 +53,10 @@ class Variables(NamedTuple):
 
 def variables_of(machine: object, query: Callable[..., Any]) -> Variables:
     """Analyze a query of a state machine. This takes milliseconds."""
-    machines = [*by_prefix(machine).values()] if is_machine(machine) else [machine]
-    program = Program(base for each in machines for base in type(each).__mro__)
-    own = _Code(program, [query], machines)
-    listeners = listeners_of_reads() if (uses_orm := own.uses_orm()) else []
+    program = program_of(machine)
+    own = _Code(program, [query], _machines_in(machine))
+    uses_orm = own.uses_orm()
+    listeners = listeners_of_reads(makers_of_other_databases(program, own.values())) if uses_orm else []
     of_listeners = _Code(program, listeners, []).variables() if listeners else {}
     found = {variable: Names(set(), set()) for variable in of_listeners} | own.variables()
     inherited = [
@@ -60,6 +67,14 @@ def variables_of(machine: object, query: Callable[..., Any]) -> Variables:
     return Variables((*found,), (*inherited,), uses_orm, _values_of_import(type(machine), inherited))
 
 
+def program_of(machine: object) -> Program:
+    return Program(base for each in _machines_in(machine) for base in type(each).__mro__)
+
+
+def _machines_in(machine: object) -> list[Any]:
+    return [*by_prefix(machine).values()] if is_machine(machine) else [machine]
+
+
 def _values_of_import(cls: type, variables: list[ContextVar[Any]]) -> dict[ContextVar[Any], object]:
     """Return the values that a module sets above a class. Any other may be that of an importing request."""
     cls = next((each for each in cls.__mro__ if "__firstlineno__" in vars(each)), cls)  # See `hide_state`.
@@ -67,15 +82,12 @@ def _values_of_import(cls: type, variables: list[ContextVar[Any]]) -> dict[Conte
     if "<locals>" in cls.__qualname__ or not any(each in context for each in variables):
         return {}
     try:
-        mentions = mentions_in(scope["__loader__"].get_code(scope["__name__"]))
+        mentions = mentions_in(code := scope["__loader__"].get_code(scope["__name__"]))
     except Exception:  # Not every module has a loader that can do this.
         return {}
-    above = [
-        each
-        for each in mentions
-        if each.place[0] < vars(cls).get("__firstlineno__", 0) and not each.is_conditional
-    ]
-    named = [scope.get(each.name) for each in above if each.attribute == "set"]
+    line = vars(cls).get("__firstlineno__", 0)
+    above = [each for each in mentions if each.place[0] < line and each.attribute == "set"]
+    named = [scope.get(each.name) for each in above if not bypass_of(code, each).hands_back]
     return {
         each: context[each] for each in variables if each in context and any(each is one for one in named)
     }
@@ -90,7 +102,7 @@ class _Code:
     def __init__(self, program: Program, roots: list[Any], machines: list[Any]) -> None:
         self._program = program
         members = [item for cls in _classes_around(program, machines) for item in [*vars(cls).items()]]
-        members = [(name, each) for name, each in members if name[:2] != "__" and _kind_of(each) != "command"]
+        members = [(name, each) for name, each in members if _may_run_in_query(name, each)]
         held = [item for each in machines for item in [*getattr(each, "__dict__", {}).items()]]
         members += [(name, each) for name, each in held if callable(each)]
         named: list[tuple[str, Any]] = []
@@ -100,6 +112,8 @@ class _Code:
             self._names = {name for each in self.functions for name in _names_of(each)}
             more = [(name, each) for name, each in members if self._may_use(name, each)]
             more += [item for each in self.functions for item in _relative_imports(each)]
+            values = [*self._reach.data, *more, *(item for item in held if item[0] in self._names)]
+            more += [(name, code) for name, each in values for code in code_in(each)]
             if len(more) <= len(named):
                 break
             named = more
@@ -116,6 +130,9 @@ class _Code:
         return self._names.difference(*map(_names_of, others))
 
     def _may_use(self, name: str, member: Any) -> bool:
+        # An operator, or `getattr` with a computed name, calls a method without naming it.
+        if name[:2] == "__" or "getattr" in self._names:
+            return True
         if name not in self._names:
             return False
         if name not in _OF_CONTAINERS or _kind_of(member) != "query":
@@ -123,9 +140,13 @@ class _Code:
         # `self.prices.get` is no call of the query `get`.
         return any(name in _attributes_of_parameters(each) for each in self.functions)
 
+    def values(self) -> list[Any]:
+        """Return the globals and attributes that the code names."""
+        return [each for _, each in self._data]
+
     def uses_orm(self) -> bool:
         """Whether the code may run statements through SQLAlchemy, unlike `self.db.execute`."""
-        values = [each for _, each in self._data] + self._reach.code()
+        values = self.values() + self._reach.code()
         values += [each.__globals__.get(name) for each in self.functions for name in _names_of(each)]
         modules = {*self._names, *(module for each in values for module in _modules_of(each))}
         return any(orm in module for module in modules for orm in _ORMS)
@@ -174,10 +195,13 @@ class _Code:
         return {name: each for name, each in attributes(value).items() if name in self._names}
 
     def _is_global_of_program(self, variable: ContextVar[Any]) -> bool:
-        return any(
-            any(each is variable for each in [*globals_of(module).values()]) and self._program.has(name)
-            for name, module in sys.modules.copy().items()
-        )
+        return any(each is variable for each in globals_of_program(self._program))
+
+
+def _may_run_in_query(name: str, member: Any) -> bool:
+    if name[:2] == "__":
+        return name not in _NOT_OF_READS and type(original_function(member)) is FunctionType
+    return _kind_of(member) != "command"
 
 
 def _classes_around(program: Program, machines: list[Any]) -> list[type]:

@@ -14,7 +14,7 @@ from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from oarlock.machine.analysis.uses import codes_in
-from oarlock.machine.instructions import Mention, Place, mentions_in
+from oarlock.machine.instructions import Bypass, Mention, Place, bypass_of, mentions_in
 
 _RUNS_STATEMENTS = frozenset(["execute", "exec", "scalars", "scalar", "query", "get", "get_one", "refresh"])
 """The methods of a session that call the ORM's listeners."""
@@ -38,6 +38,17 @@ class _Effect(NamedTuple):
     sets: bool = False
     provides: bool = False
     """Whether its caller has the new value afterwards, or inside its `with` block."""
+
+
+class _Setting(NamedTuple):
+    """The part of a function in which the variable has the value from one call."""
+
+    start: Place
+    until: Place
+    bypass: Bypass
+
+    def covers(self, place: Place) -> bool:
+        return self.start < place <= self.until and place not in self.bypass.places
 
 
 def sets_before_reading(
@@ -93,22 +104,25 @@ class _Effects:
 
     def _analyze(self, function: FunctionType) -> _Effect:
         reads: list[Place] = []
-        spans: list[tuple[Place, Place]] = []
+        settings: list[_Setting] = []
         sets = False
         for code in codes_in(function.__code__):
             mentions = mentions_in(code)
             resets = [each.place for each in mentions if self._is_call_of(each, "reset")]
             end = _END if code is function.__code__ or not mentions else max(each.place for each in mentions)
             for mention, effect in self._effects_in(function, mentions):
-                sets |= effect.sets
+                sets |= effect.sets and not effect.provides
                 reads += [mention.place] if effect.reads else []
-                if effect.provides and mention.called_until and not mention.is_conditional:
+                if effect.provides and mention.called_until:
                     until = min([end, *(each for each in resets if each > mention.place)])
-                    spans.append((mention.called_until, mention.entered_until or until))
-        lasts = any(until == _END or _is_generator(function.__code__) for _, until in spans)
-        return _Effect(
-            any(all(not start < each <= until for start, until in spans) for each in reads), sets, lasts
-        )
+                    sets |= not bypass_of(code, mention, with_handlers=False).hands_back
+                    bypass = bypass_of(code, mention)
+                    settings.append(_Setting(mention.called_until, mention.entered_until or until, bypass))
+        # A conditional setting only counts with a read in sight: an operator or a library may read anywhere.
+        sets |= any(each.covers(read) for each in settings for read in reads)
+        certain = [each for each in settings if not each.bypass.hands_back]
+        lasts = any(each.until == _END or _is_generator(function.__code__) for each in certain)
+        return _Effect(any(not any(each.covers(read) for each in settings) for read in reads), sets, lasts)
 
     def _effects_in(
         self, function: FunctionType, mentions: list[Mention]

@@ -15,6 +15,7 @@ from oarlock.errors import OarlockError
 from oarlock.library.access import Access
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.consistency.new_members import send_snapshots_to_new_members
+from oarlock.library.context.caller import CallerVariables
 from oarlock.library.deployment.deployment import Deployment
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.library.member.safeguards import Safeguards
@@ -48,6 +49,7 @@ class Components:
         may_fork: See `SnapshotPolicy.fork`.
         cpu_time: The clock that measures what the checksums of the state cost.
         has_worker: See `Rollout`.
+        variables: What the member's callers already know about its queries.
 
     Attributes:
         tasks, rollout, frontend, safeguards, builds: Exist once `start` has been called.
@@ -73,6 +75,7 @@ class Components:
         may_fork: bool | None = False,
         cpu_time: Callable[[], float] = time.thread_time,
         has_worker: Callable[[], bool] = lambda: True,
+        variables: CallerVariables | None = None,
     ) -> None:
         self._data_dir = data_dir
         self._auto_upgrade = auto_upgrade
@@ -80,6 +83,7 @@ class Components:
         self._may_fork = may_fork
         self._cpu_time = cpu_time
         self._has_worker = has_worker
+        self._variables = variables or CallerVariables()
         self._runtime: Runtime | None = None
         self.machine = CheckedMachine(
             adapter, data_dir, halted=self._halted, is_suspect=self._is_suspect, build=build
@@ -143,7 +147,9 @@ class Components:
             refuses_edits=lambda: machine.refuses_edits,
         )
         features = Features(runtime, adapter, rollout, restored)
-        self.frontend = frontend = Frontend(runtime, adapter, rollout, trusted, features, peers)
+        self.frontend = frontend = Frontend(
+            runtime, adapter, rollout, trusted, features, peers, self._variables
+        )
         machine.captures.unproposed = frontend.admission.waiting_calls
         self.safeguards = safeguards = Safeguards(
             runtime,

@@ -223,6 +223,7 @@ class LocalAccess(MemberAccess):
             serving=assembly.serving,
             may_fork=None if assembly.policy is None else assembly.policy.fork,
             has_worker=lambda: self.has_worker,
+            variables=self.variables,
         )
         parts.callback(components.machine.close)
         if (tracker := components.machine.tracker).own.is_automatic:

@@ -11,11 +11,11 @@ from typing import Any, cast
 from oarlock.errors import Busy, RequestError, RequestTimeout, Stopped, UsageError, with_code
 from oarlock.host.timeouts import wait_for
 from oarlock.library.access import QueryCall
-from oarlock.library.context.caller import FORWARDED, CallerVariables, WatchContext
+from oarlock.library.context.caller import AT_START, FORWARDED, CallerVariables, WatchContext, variables_in
 from oarlock.library.exactly_once import retrying
 from oarlock.library.remote.interface import interface_checksum
 from oarlock.library.serving.admission import Admission
-from oarlock.library.serving.call_meter import CallMeter
+from oarlock.library.serving.call_meter import CallMeter, name_in
 from oarlock.library.serving.disk_limit import DiskLimit
 from oarlock.library.serving.proposer import Proposer
 from oarlock.library.serving.reads import Reads
@@ -50,6 +50,7 @@ class Frontend:
         trusted: asyncio.Event,
         features: Features,
         peers: PeerCode,
+        variables: CallerVariables,
     ) -> None:
         self._peers = peers
         self.runtime = runtime
@@ -65,7 +66,7 @@ class Frontend:
         self.admission = Admission(self.reads, self.proposer, self.disk_limit, rollout, peers, self.meter)
         self.submit = self.admission.submit
         self._loop = asyncio.get_running_loop()
-        self._variables = CallerVariables()
+        self._variables, self._has_variables = variables, bool(variables_in(self.waits.context))
         self._prepared = self.reads.prepared
         # A member that stands by cannot log the level, and forwards its commands, so it does not wait for it.
         runtime.startup.require(
@@ -200,6 +201,14 @@ class Frontend:
         decode = self.reads.methods.decoder(decode_call(call).name)
         return decode(await router.forward_query(call, max_staleness, timeout))
 
+    def check_remote(self, call: bytes) -> None:
+        """Refuse a query from another process that would read a variable of whoever has started the member.
+
+        That may have been a request. But a program may also rely on the value, so it cannot be left out.
+        """
+        if self._has_variables and (found := self.reads.methods.query_named(name_in(call))):
+            self._variables.check(*found, AT_START, self.waits.context)
+
     def wait(
         self,
         call: bytes,
@@ -210,12 +219,11 @@ class Frontend:
         caller: WatchContext | None = None,
     ) -> Awaitable[bytes | None]:
         """Wait until the result of an encoded query changes: see `Waits.wait`."""
-        context = None if caller is None else caller.own()
-        shares = context is None
+        context, variables = (None, None) if caller is None else caller.own(self.waits.context)
         if (router := self.reads.router) is None:
-            waiting = self.waits.wait(call, known, rationed, timeout, writable, shares)
+            waiting = self.waits.wait(call, known, rationed, timeout, writable, variables)
         else:
-            here = partial(self.waits.wait, call, known, rationed, writable=writable, shares=shares)
+            here = partial(self.waits.wait, call, known, rationed, writable=writable, variables=variables)
             waiting = router.read(
                 here, partial(self._forward_wait, router, call, known, rationed, caller), timeout
             )

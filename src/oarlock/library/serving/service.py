@@ -100,6 +100,14 @@ class Service(Acceptor):
 
     def execute(self, pending: Pending, request: Request) -> None:
         timeout = _timeout_of(request)
+        if isinstance(request, (Query, Wait)):
+            self.frontend.check_remote(request.call)
+            # A backlog is executed in the context of whoever has made room, who may be a local caller.
+            self.frontend.waits.context.copy().run(self._execute, pending, request, timeout)
+        else:
+            self._execute(pending, request, timeout)
+
+    def _execute(self, pending: Pending, request: Request, timeout: float) -> None:
         if not isinstance(request, (Submit, Query)):
             pending.finish_with(partial(self._perform, pending.connection, request, timeout))
         elif self._reads.runtime.removed.done():

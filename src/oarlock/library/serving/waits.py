@@ -3,7 +3,7 @@
 A caller passes a query and a digest of the last result that it has seen. The member re-evaluates the query
 after each batch of commands that can affect the result (`oarlock.machine.topics`). The query is also
 re-evaluated when a relevant deadline passes, such as the expiry of a key. Callers with the same query share
-one evaluation, unless it reads their context variables. Waiting writes nothing to the log.
+one evaluation, unless their context variables differ. Waiting writes nothing to the log.
 
 To claim an item, a queue worker has to submit a `get` command. The worker is therefore woken as soon as a
 `put` is proposed, so that its `get` is replicated together with the `put`
@@ -130,6 +130,7 @@ class Waits:
     Attributes:
         workers: The callers that wait for an item, by their queue: see `_queue`. A group may be empty.
         queries: Runs the queries of callers that do not wait, too.
+        context: That of the member's start, for the queries that have none from their caller.
     """
 
     def __init__(self, reads: Reads) -> None:
@@ -137,7 +138,7 @@ class Waits:
         self.queries = Queries(reads)
         self._machine = reads.machine
         self._loop = asyncio.get_running_loop()
-        self._context = copy_context()
+        self.context = copy_context()
         self._machines = reads.methods.machines
         self._named = {
             prefix: find
@@ -191,7 +192,7 @@ class Waits:
         rationed: bool,
         timeout: float,
         writable: asyncio.Event | None = None,
-        shares: bool = True,
+        variables: Hashable = None,
     ) -> bytes | None:
         """Return the encoded result of a query once it differs from a known result, or None at the timeout.
 
@@ -202,7 +203,8 @@ class Waits:
                 The number may include an item that is not committed yet.
             timeout: The timeout in seconds: see `EARLY`.
             writable: For a caller in another process: is set while it can receive a result.
-            shares: Whether other callers may get the same result. If not, the query keeps this context.
+            variables: Unless it is None, the query keeps the current context, and only callers with an
+                equal value share its results.
         """
         if call.startswith(READY_QUEUES):
             return await self._wait_for_queues(decode_queues_wait(call), bool(known), timeout, writable)
@@ -227,7 +229,7 @@ class Waits:
         if result is not None and digest(result) != known:
             return result
         self._check_room(1)
-        group = self._group(query, rationed, shares)
+        group = self._group(query, rationed, variables)
         self._set_validity(group, min(group.valid_until, clock.valid_until))  # others may be due already
         # The group runs a slow query. And a command may have run while a long result was encoded.
         if result is None or self._machine.changed_at != read_at:
@@ -319,9 +321,9 @@ class Waits:
 
     # ---- Groups
 
-    def _group(self, query: PreparedQuery, rationed: bool, shares: bool = True) -> _Group:
+    def _group(self, query: PreparedQuery, rationed: bool, variables: Hashable = None) -> _Group:
         """Return the group of a query, and create it if there is none."""
-        key = (query.call, rationed, query.bytes_max) if shares else object()
+        key = query.call, rationed, query.bytes_max, variables
         if (group := self._groups.get(key)) is not None:
             return group
         scope = self._scope(query.prefix, query.name)
@@ -333,7 +335,7 @@ class Waits:
             topics or [None],
             self._queue(query.prefix, query.arguments),
             rationed,
-            self._context if shares else copy_context(),
+            self.context if variables is None else copy_context(),
         )
         self._groups[group.key] = group
         for topic in group.topics:
