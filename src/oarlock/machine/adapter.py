@@ -46,6 +46,7 @@ from oarlock.machine.recent_commands import CommandRecord, RecentCommands
 from oarlock.machine.snapshots.census import Stepwise
 from oarlock.machine.snapshots.format import DecodedSnapshot
 from oarlock.machine.snapshots.state_sums import LIVE, Checkable, StateSums
+from oarlock.machine.values.battery_aliases import check_battery_aliases
 from oarlock.machine.values.calls import Call
 from oarlock.machine.values.usual_calls import UsualCalls
 from oarlock.machine.versions import BUILT_IN, SWITCH, ClusterVersion, NewerVersion, current_version
@@ -108,6 +109,7 @@ class MachineAdapter(metaclass=Slotted):
         parts = parts_by_path(self.machine)
         self.parts: Sequence[Any] = list(parts.values())
         check_no_database_inside([self.machine, *self.parts])
+        check_battery_aliases([self.machine, *self.parts])
         self.inside = False
         self.last_run: dict[str, int] = {}
         self.replaced_at = self.changed_at = 0

@@ -1,4 +1,7 @@
-"""Reads annotations, and expands their `type` aliases, so that no walk over an annotation has to know them.
+"""Reads annotations, and expands their `type` aliases.
+
+An alias remains if it refers to itself, and in an attribute whose type has a container such as a `deque`
+(`_attribute_hint`). So a walk over an annotation uses `parts_of` or `expanded`, or follows `value_of`.
 
 Some annotations cannot be evaluated, because only type checkers import their types.
 """
@@ -86,7 +89,7 @@ annotated_names: Callable[[Any], frozenset[str]] = _annotated_names
 class Swap(NamedTuple):
     """An alias with its type arguments, and two readings of it."""
 
-    written: str
+    written: Any
     meant: Any
     former: Any
     """What msgspec makes of it, as Oarlock 0.11 did."""
@@ -161,7 +164,7 @@ def _noted_value_of(found: dict[str, Swap], hint: Any) -> Any:  # compat-data: 0
             # Without arguments, it took any plain data, and a value of these types is just that.
             given = _bindings(hint, None).values() if hint is alias_of(hint) else [None]
             if meant != former and any(each not in (bool, int, str, bytes) for each in given):
-                found[f"{meant} {former}"] = Swap(str(hint), meant, former)
+                found[f"{meant} {former}"] = Swap(hint, meant, former)
     return value
 
 

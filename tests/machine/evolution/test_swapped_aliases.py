@@ -14,6 +14,7 @@ import pytest
 from oarlock import UsageError
 from oarlock.errors import IncompatibleCode
 from oarlock.library.named.client.values import Values
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.values.calls import encode_call
 from oarlock.server.processes import HOST, PortReservation
 from tests.machine.snapshots.test_snapshot import apply
@@ -66,6 +67,58 @@ def test_a_value_that_would_change_is_refused_with_the_way_out(former: str, valu
 )
 def test_a_value_that_means_the_same_is_loaded(former: str, value: str, hint: str) -> None:
     assert loaded(former, value, hint) == f"[{value}]"
+
+
+@pytest.mark.parametrize(
+    ("alias", "former"),
+    [
+        ("Odd[T = Decimal] = list[T]", "list[typing.Any]"),
+        ("Odd[K, V = Decimal] = dict[K, V]", "dict[typing.Any, typing.Any]"),
+        ("Odd[T: Decimal | int = Decimal] = list[T]", "list[decimal.Decimal | int]"),
+    ],
+)
+def test_the_way_out_names_no_type_variable(alias: str, former: str) -> None:
+    with program(f"{ALIASES}type {alias}") as module, pytest.raises(UsageError) as raised:
+        Values(module.Odd)
+    assert f"took Odd for {former}. Replace" in str(raised.value)
+    assert "[K" not in str(raised.value)
+
+
+WITH_BATTERY = """
+import dataclasses
+from oarlock.batteries import Dict
+from oarlock.machine.parts import Parts
+
+@dataclasses.dataclass
+class Row:
+    prices: Table[Decimal, str]
+
+class Model(pydantic.BaseModel):
+    prices: Table[Decimal, str]
+
+class Prices(Dict[str, Table[Decimal, str]]):
+    pass
+
+class Shop(Parts):
+    def __init__(self, battery):
+        self.items = battery
+"""
+
+
+@pytest.mark.parametrize(
+    "battery", ["Dict[str, Table[Decimal, str]]", "Dict[str, list[Amounts]]", "Dict[str, Row]", "Prices"]
+)
+@pytest.mark.parametrize("machine", ["{}()", "Shop({}())", "Shop(Shop({}()))"])
+def test_a_battery_refuses_the_alias_at_the_start(battery: str, machine: str) -> None:
+    """It converts what a logged command stores, whose own parameters may have no alias."""
+    with program(ALIASES + WITH_BATTERY) as module, pytest.raises(UsageError, match=r"0\.11 took .* Replace"):
+        MachineAdapter(eval(machine.format(battery), vars(module)))
+
+
+@pytest.mark.parametrize("hint", ["Table[Decimal]", "Table[str, str]", "dict[str, Decimal]", "Model"])
+def test_a_battery_accepts_a_type_that_has_one_reading(hint: str) -> None:
+    with program(ALIASES + WITH_BATTERY) as module:
+        assert len(MachineAdapter(eval(f"Shop(Dict[str, {hint}]())", vars(module))).parts) == 1
 
 
 def test_a_named_structure_refuses_the_alias_or_the_value() -> None:

@@ -65,6 +65,7 @@ class Record:
         has_code: Whether building an instance runs the application's code, which may change or reject it.
         has_aliases: Whether `fields` has other annotations than the class, whose own ones msgspec reads.
         is_misread: Whether msgspec would take one of those for another type.
+        aliased: Those annotations of the class.
         computed: The attributes that `__post_init__` assigns.
         stored_keys: The stored name of each renamed field, by its key. A record that is stored by position
             has none.
@@ -80,8 +81,8 @@ class Record:
         written = _FIELDS[style](annotation, self.cls)
         self.fields = [each._replace(annotation=_expanded(each, style)) for each in written]
         pairs = zip(written, self.fields, strict=True)
-        aliased = [each.annotation for each, plain in pairs if each.annotation is not plain.annotation]
-        self.has_aliases, self.is_misread = bool(aliased), any(map(is_misread, aliased))
+        self.aliased = [each.annotation for each, plain in pairs if each.annotation is not plain.annotation]
+        self.has_aliases, self.is_misread = bool(self.aliased), any(map(is_misread, self.aliased))
         self.names = frozenset(each.name for each in self.fields)
         config: Any = getattr(self.cls, "__struct_config__", None)
         self.by_position: bool = style is Style.NAMED_TUPLE or (config is not None and config.array_like)

@@ -9,9 +9,11 @@ values often decode under both types, with different meanings. The writer's type
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Any, get_origin
+from functools import reduce
+from operator import or_
+from typing import Any, TypeVar, get_args, get_origin
 
-from oarlock.machine.annotations import Swap, parts_of
+from oarlock.machine.annotations import Swap, parts_of, substituted
 from oarlock.machine.evolution.nodes import Misreading, Node, Types
 
 
@@ -24,10 +26,25 @@ def misreading_of(swap: Swap, describe: Callable[[Any], Types]) -> Misreading:
 
 
 def advice_for(swap: Swap) -> str:
+    former, meant = (_without_parameters(each, swap.written) for each in (swap.former, swap.meant))
     return (
-        f"Oarlock 0.11 took {swap.written} for {swap.former}. Replace the alias by that type to keep the "
-        f"values of that release as they were, or by {swap.meant} to read them as that"
+        f"Oarlock 0.11 took {swap.written} for {former}. Replace the alias by that type to keep the "
+        f"values of that release as they were, or by {meant} to read them as that"
     )
+
+
+def _without_parameters(hint: Any, written: Any) -> Any:
+    """Replace the unbound parameters of an alias, which are undefined outside it, by what they accept."""
+    given = [part for each in get_args(written) for part in parts_of(each)]
+    unbound = [each for each in parts_of(hint) if isinstance(each, TypeVar) and each not in given]
+    return substituted(hint, {each: _accepted_by(each) for each in unbound})
+
+
+def _accepted_by(variable: TypeVar) -> Any:
+    try:
+        return variable.__bound__ or reduce(or_, variable.__constraints__ or [Any])
+    except NameError, TypeError:  # Only type checkers know the bound.
+        return Any
 
 
 def mark(types: Types, misreading: Misreading) -> None:
