@@ -18,6 +18,7 @@ import pytest
 
 import oarlock
 from oarlock.library.remote.failures import Failure, any_imported, known_to
+from oarlock.machine.encoding.mappings import FrozenDict
 from tests.machine.evolution import test_placement
 from tests.machine.evolution.test_placement import Box as ImportedBox
 
@@ -75,6 +76,7 @@ DATA = [
     [4, (5.0, None), {b"a"}, frozenset([True])],
     ["class", "os", "system", []],
     {(1, 2): OrderedDict(a=Counter("aab"))},
+    FrozenDict(a=[FrozenDict()]),
     "a" * 20_000,
     Reason.LATE,
     [Access.READ | Access.WRITE, Access(0)],
@@ -161,7 +163,7 @@ class Booking(pydantic.BaseModel):
         raise ValueError("no such code")
 
 
-class Login(pydantic.BaseModel, hide_input_in_errors=True):
+class Login(pydantic.BaseModel, hide_input_in_errors=True, extra="forbid"):
     pin: int
 
 
@@ -198,7 +200,6 @@ EXCEPTIONS = {
     "own group": lambda: Batch([ValueError("a")], 422),
     "pydantic": lambda: invalid(seats=0, prices=[1, "x"], code="a"),
     "own type": lambda: invalid(code="own"),
-    "hidden": lambda: invalid(Login, pin="secret"),
 }
 
 
@@ -209,6 +210,39 @@ def test_an_exception_arrives_with_its_content(name: str, find: Any, is_brief: b
     error = EXCEPTIONS[name]()
     arrived = received(Failure.of(error, is_brief=is_brief), find)
     assert described(arrived) == described(error)
+
+
+@pytest.mark.parametrize("fields", [{"pin": "secret"}, {"password": "secret"}, {"input_value=": "secret"}])
+def test_a_hidden_input_is_not_sent(fields: dict[str, str]) -> None:
+    error = invalid(Login, **fields)
+    assert b"secret" not in msgspec.msgpack.encode(Failure.of(ExceptionGroup("one", [error])))
+    assert b"secret" not in msgspec.msgpack.encode(failure := Failure.of(error))
+    assert str(arrived := received(failure)) == str(error)
+    assert arrived.errors() == [each | {"input": None} for each in error.errors()]
+
+
+@pytest.mark.parametrize("letter", ["a", "ä"])
+def test_no_more_of_an_input_is_sent_than_the_message_shows(letter: str) -> None:
+    """The input of a missing field is the whole record."""
+    failure = Failure.of(error := invalid(name=letter * 30, password="secret", street=letter * 30))
+    assert b"secret" not in msgspec.msgpack.encode(failure)
+    assert f"input_value={received(failure).errors()[0]['input']}," in str(error)
+
+
+@pytest.mark.parametrize("in_group", [False, True])
+def test_a_large_validation_error_is_read_once(in_group: bool) -> None:
+    shown = []
+
+    class Price:
+        def __repr__(self) -> str:
+            shown.append(self)
+            return "a price"
+
+    error = invalid(seats=1, prices=[Price() for _ in range(5000)])
+    arrived = received(Failure.of(ExceptionGroup("one", [error]) if in_group else error, is_brief=True))
+    *kept, rest = (arrived.exceptions[0] if in_group else arrived).errors()
+    assert rest["msg"] == f"{5000 - len(kept):,} more errors were too much to send"
+    assert len(shown) == len(set(shown)) < 5000
 
 
 def test_a_member_that_cannot_be_rebuilt_leaves_the_others_intact() -> None:

@@ -18,6 +18,10 @@ from oarlock.library.type_reference import module_of
 from oarlock.machine.encoding.codec import was_interrupted
 
 ITEMS = "__items__"
+_LINES_MAX = 2000
+"""More errors of a `ValidationError` never fit into the limits for data."""
+_SHOWN_BYTES = 50
+"""Pydantic's message leaves out the middle of a longer input."""
 _NATIVE_ATTRIBUTES: dict[type, tuple[str, ...]] = {
     OSError: ("errno", "strerror", "filename", "filename2"),
     ImportError: ("name", "path"),
@@ -56,8 +60,31 @@ class Items:
         return str(self._value)
 
 
-def content_of(error: BaseException, items_max: int | None = None) -> Content:
-    """Take an exception apart. Beyond `items_max`, one more item says how many are missing."""
+class _Validation(NamedTuple):
+    title: str
+    hides_input: bool
+    lines: list[tuple[Any, ...]]
+    """The first errors."""
+    total: int
+
+
+class Contents:
+    """Takes exceptions apart, in several attempts. It reads each `ValidationError` once, which is slow."""
+
+    def __init__(self) -> None:
+        self._validations: dict[BaseException, _Validation] = {}
+
+    def of(self, error: BaseException, items_max: int | None) -> Content:
+        """Take an exception apart. Beyond `items_max`, one more item says how many are missing."""
+        if type(error) is not validation_error():
+            return _content_of(error, items_max)
+        if error not in self._validations:
+            self._validations[error] = _read_validation(error)
+        content, items = _content_of(error, None), _items_of_validation(self._validations[error], items_max)
+        return content._replace(arguments=[Items(error)], attributes=content.attributes | {ITEMS: items})
+
+
+def _content_of(error: BaseException, items_max: int | None) -> Content:
     cls, arguments = type(error), [*error.args]
     attributes = {name: value for name, value in vars(error).items() if not name.startswith("__")}
     for name, slot in _slots_of(cls).items():
@@ -70,10 +97,8 @@ def content_of(error: BaseException, items_max: int | None = None) -> Content:
     if isinstance(error, BaseExceptionGroup):
         places = [place for place, each in enumerate(arguments) if _has_members(each, error)]
         arguments = [Items(each) if place in places else each for place, each in enumerate(arguments)]
-        members = _limited(error.exceptions, items_max, CommandFailed)
+        members = _limited(error.exceptions, items_max)
         attributes[ITEMS] = [DataOrText(error.message), places, *members]
-    elif cls is validation_error():
-        arguments, attributes[ITEMS] = [Items(error)], _items_of_validation(error, items_max)
     return Content(module or module_of(cls), cls.__qualname__, arguments, attributes)
 
 
@@ -151,25 +176,50 @@ def _has_members(argument: Any, group: BaseExceptionGroup[Any]) -> bool:
     return type(argument) in (list, tuple) and [*map(id, argument)] == [*map(id, group.exceptions)]
 
 
-def _limited[T](items: Sequence[T], items_max: int | None, rest: Callable[[str], T]) -> Sequence[T]:
-    if items_max is None or len(items) <= items_max:
-        return items
-    return [*items[:items_max], rest(f"{len(items) - items_max:,} more errors were too much to send")]
+def _limited(members: Sequence[BaseException], items_max: int | None) -> Sequence[BaseException]:
+    if items_max is None or len(members) <= items_max:
+        return members
+    return [*members[:items_max], CommandFailed(_too_much(len(members) - items_max))]
 
 
-def _items_of_validation(error: Any, items_max: int | None) -> list[Any]:
-    def rest(text: str) -> dict[str, Any]:
-        return {"type": "too_many_errors", "loc": (), "msg": text, "input": None}
+def _too_much(count: int) -> str:
+    return f"{count:,} more errors were too much to send"
 
-    hides_input = "input_value=" not in str(error)  # That setting has no attribute.
+
+def _items_of_validation(validation: _Validation, items_max: int | None) -> list[Any]:
+    lines = validation.lines[:items_max]
+    if missing := validation.total - len(lines):
+        lines.append(("too_many_errors", (), _too_much(missing), None, None))
+    return [validation.title, validation.hides_input, *lines]
+
+
+def _read_validation(error: Any) -> _Validation:
+    title, details, _, hides_input = error.__reduce__()[1]  # The last one has no attribute.
     lines = [
         (
-            *(each["type"], each["loc"], DataOrText(each["msg"]), DataOrText(each["input"])),
+            getattr(each["type"], "type", each["type"]),  # It may be a `PydanticCustomError`.
+            *(each["loc"], DataOrText(each["msg"])),
+            None if hides_input else DataOrText(_as_shown(each["input"])),
             {name: DataOrText(value) for name, value in each["ctx"].items()} if "ctx" in each else None,
         )
-        for each in _limited(error.errors(include_url=False), items_max, rest)
+        for each in details[:_LINES_MAX]
     ]
-    return [error.title, hides_input, *lines]
+    return _Validation(title, hides_input, lines, len(details))
+
+
+def _as_shown(given: object) -> object:
+    """Return an input if Pydantic's message shows all of it, and otherwise the text that it shows.
+
+    The input of a missing field is the whole record, which may have a secret that the log must not keep.
+    """
+    try:
+        text = repr(given).encode(errors="replace")
+    except Exception:  # The application's classes can raise anything.
+        return None
+    if len(text) <= _SHOWN_BYTES:
+        return given
+    half = _SHOWN_BYTES // 2
+    return (text[:half] + b"..." + text[1 - half :]).decode(errors="ignore")
 
 
 def _validation_error_of(title: str, hides_input: bool, *lines: Any) -> Any:

@@ -23,10 +23,11 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from oarlock.library.remote.exception_content import ITEMS, DataOrText, Items, content_of, rebuilt, stand_in
+from oarlock.library.remote.exception_content import ITEMS, Contents, DataOrText, Items, rebuilt, stand_in
 from oarlock.library.type_reference import module_of
 from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.graph import attributes
+from oarlock.machine.encoding.mappings import FrozenDict
 
 BYTES_MAX = 1 << 16
 """The size limit for the data of one exception."""
@@ -67,7 +68,7 @@ def _clock(cls: Any, *names: str) -> _Kind:
 
 _KINDS = {
     **{each.__name__: _collection(each) for each in (list, tuple, set, frozenset)},
-    **{each.__name__: _mapping(each) for each in (dict, OrderedDict, Counter)},
+    **{each.__name__: _mapping(each) for each in (dict, FrozenDict, OrderedDict, Counter)},
     **{each.__name__: _text(each) for each in (Decimal, UUID, PurePosixPath, type(Path()))},
     "int": _Kind(int, lambda value: [hex(value)], lambda text: int(text, 16)),
     "complex": _fields(complex, "real", "imag"),
@@ -96,12 +97,13 @@ class DataEncoder:
     """Encodes the values of one exception, which share the limits.
 
     Args:
+        contents: Takes the exceptions inside this one apart.
         as_text: Describes a value that is no data, if it belongs to an exception inside this one.
         items_max: How many members each group keeps, or None for all. Large values then become text, too.
     """
 
-    def __init__(self, as_text: Callable[[object], Any], items_max: int | None) -> None:
-        self._as_text, self._items_max = as_text, items_max
+    def __init__(self, contents: Contents, as_text: Callable[[object], Any], items_max: int | None) -> None:
+        self._contents, self._as_text, self._items_max = contents, as_text, items_max
         self._bytes_left, self._values_left = BYTES_MAX, _VALUES_MAX
 
     def encode(self, value: object) -> bytes:
@@ -136,7 +138,7 @@ class DataEncoder:
         return ["class", module_of(cls), cls.__qualname__, self._tree(content, depth + 1)]
 
     def _tree_of_exception(self, error: BaseException, depth: int) -> list[Any]:
-        module, name, arguments, named = content_of(error, self._items_max)
+        module, name, arguments, named = self._contents.of(error, self._items_max)
         notes = vars(error).get("__notes__")
         parts = (
             ["…" if type(each) is Items else DataOrText(each) for each in arguments],

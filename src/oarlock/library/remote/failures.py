@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from oarlock import errors
 from oarlock.errors import ChangeReason, CommandFailed, ResultTooLarge, with_code
-from oarlock.library.remote.exception_content import ITEMS, content_of, rebuilt, stand_in, validation_error
+from oarlock.library.remote.exception_content import ITEMS, Contents, rebuilt, stand_in, validation_error
 from oarlock.library.remote.exception_content import FindClass as FindClass
 from oarlock.library.remote.exception_data import NOTES_MAX, DataEncoder, decode_data, is_record_or_enum
 from oarlock.library.type_reference import module_of
@@ -131,9 +131,11 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
                 f"<{type(value).__name__}>" if is_brief and not isinstance(value, _SCALARS) else _plain(value)
             )
 
+        contents = Contents()
         for items_max in _ITEMS_MAX:
-            module, name, arguments, attributes = content_of(error, items_max)
-            data = _data([*enumerate(arguments), *attributes.items()], DataEncoder(as_text, items_max))
+            module, name, arguments, attributes = contents.of(error, items_max)
+            encoder = DataEncoder(contents, as_text, items_max)
+            data = _data([*enumerate(arguments), *attributes.items()], encoder)
             if ITEMS in data or ITEMS not in attributes:
                 break
 
