@@ -225,6 +225,14 @@ class Bank(oarlock.StateMachine):
         {inside}
 """
 ORDER = "class Order(pydantic.BaseModel):\n  item: "
+LINE = """
+class Line(pydantic.BaseModel):
+  count: int
+  @pydantic.field_validator('count')
+  def _check(cls, count): return count + <1|2>
+"""
+SOME_LINES = "Annotated[list[Line], pydantic.Field(min_length=1)]"
+BEHIND_ALIAS = f"\ntype Lines = {SOME_LINES}\n{ORDER}Lines"
 
 
 @pytest.mark.parametrize(
@@ -251,6 +259,13 @@ ORDER = "class Order(pydantic.BaseModel):\n  item: "
         (ORDER + "Annotated[str, pydantic.StringConstraints(to_lower=<True|False>)]", "pass"),
         (ORDER + "list[Annotated[str, pydantic.Field(pattern='<a|b>')]]", "pass"),
         (ORDER + "Annotated[int, pydantic.AfterValidator(lambda n: n + <1|2>)] | None", "pass"),
+        (LINE + ORDER + SOME_LINES, "pass"),
+        (LINE + BEHIND_ALIAS, "pass"),
+        ("class Line(pydantic.BaseModel):\n  count: int = <1|2>" + BEHIND_ALIAS, "pass"),
+        (
+            "class Line(pydantic.BaseModel):\n  def fee(self): return <1|2>" + BEHIND_ALIAS,
+            "return order.item[0].fee()",
+        ),
     ],
 )
 def test_the_automatic_build_sees_an_edit(identity, outside, inside) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, get_origin
 
 from oarlock.machine.analysis.contents import package_of
 from oarlock.machine.annotations import parts_of
@@ -25,7 +25,7 @@ def validation_in(classes: Iterable[type]) -> tuple[list[Any], list[str]]:
     """Return the validators and serializers of some classes, and their constraints as sorted texts."""
     functions: list[Any] = []
     constraints: list[str] = []
-    for cls in classes:
+    for cls in _with_inner_classes(classes):
         if (decorators := getattr(cls, "__pydantic_decorators__", None)) is None:
             continue
         functions += [each.func for kind in _DECORATORS for each in getattr(decorators, kind).values()]
@@ -38,6 +38,17 @@ def validation_in(classes: Iterable[type]) -> tuple[list[Any], list[str]]:
                 elif package_of(type(each).__module__) in ("annotated_types", "pydantic"):
                     constraints.append(f"{cls.__name__}.{name} {type(each).__name__} {checksum_of(each)}")
     return functions, sorted(constraints)
+
+
+def _with_inner_classes(classes: Iterable[type]) -> list[type]:
+    """Add the classes that a schema omits because their field has a constraint or a validator."""
+    found = [*classes]
+    for cls in found:
+        for field in getattr(cls, "__pydantic_fields__", {}).values():
+            for each in parts_of(field.annotation):
+                if isinstance(inner := get_origin(each) or each, type) and inner not in found:
+                    found.append(inner)
+    return found
 
 
 def _annotations_in(field: Any) -> Iterator[Any]:

@@ -77,7 +77,8 @@ class Schema:
 
     Attributes:
         types: The description that is stored and announced.
-        classes: The classes with fields that values may contain, apart from those that only Pydantic knows.
+        described: The classes with fields that values may contain, apart from those that only Pydantic knows.
+        classes: The same, with those in a model's field that only an alias constrains.
         has_details: Whether values usually have details (`oarlock.machine.encoding.details`).
         validates: Whether decoding runs the application's code, or checks constraints that `types` omits.
         shape: A checksum of the structure. Checksums of two values are comparable only if their schemas have
@@ -117,11 +118,21 @@ class Schema:
         self.own_defaults = deepcopy(self.defaults) if subclasses else self.defaults
         if subclasses:
             self._add_subclasses(tree)
-        self.classes: list[type] = [getattr(each, "__origin__", each) for each in self._records]
+        self.described: list[type] = [getattr(each, "__origin__", each) for each in self._records]
+        self.classes = [*dict.fromkeys([*self.described, *self._behind_aliases()])]
         if insides and self._opaque:
             self._add_insides(tree)
         for misreading in _misreadings() if marks else ():
             mark(self.types, misreading)
+
+    def _behind_aliases(self) -> Iterator[type]:  # compat-data: 0.11
+        """Yield the classes in the fields that only an alias constrains. Their code counts for checksums."""
+        for _, model, name in self._opaque:
+            if name and not (field := model.model_fields[name]).metadata and metadata_of(field):
+                tree = _field_tree(model, name)
+                yield from (
+                    each.cls for each in (with_subclasses(tree) if self._subclasses else tree.records)
+                )
 
     def _add_insides(self, tree: Tree) -> None:
         """Set each `Node.inside`. That changes neither checksums, nor the positions of the other types."""

@@ -179,7 +179,7 @@ class SnapshotMethods:
         """The defaults in the classes that `schema` omits, because a validator sees their stored form."""
         found: dict[str, set[int]] = {}
         for record in with_subclasses(self.codec.tree):
-            for name, sums in defaults_of(record).items() if record.cls not in self.schema.classes else ():
+            for name, sums in defaults_of(record).items() if record.cls not in self.schema.described else ():
                 found.setdefault(name, set()).update({*sums} - {*self.schema.defaults.get(name, ())})
         return {name: sorted(sums) for name, sums in found.items() if sums}
 
