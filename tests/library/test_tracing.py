@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
+from decimal import Decimal
 from io import StringIO
 from typing import Any
 
@@ -20,6 +21,7 @@ from oarlock import sync
 from oarlock.batteries import Dict
 from oarlock.library import tracing
 from tests.library import test_replica
+from tests.library.remote.test_exceptions import Frozen, Seat
 from tests.library.shops import ObjectShop, TableShop, shops
 from tests.polling import PATIENCE
 from tests.test_operations_guides import GUIDE, blocks
@@ -42,6 +44,10 @@ class Traced:
         with span("in read"):
             pass
 
+    @oarlock.query
+    def raise_frozen(self) -> None:
+        raise Frozen(Seat(1, Decimal(2)))
+
 
 class TracedObjects(Traced, ObjectShop):
     pass
@@ -62,6 +68,14 @@ def spans(monkeypatch: pytest.MonkeyPatch) -> Iterator[InMemorySpanExporter]:
     names["provider"].add_span_processor(SimpleSpanProcessor(exporter := InMemorySpanExporter()))
     yield exporter
     names["provider"].shutdown()
+
+
+async def test_a_frozen_exception_passes_through_a_span(spans: InMemorySpanExporter) -> None:
+    async with shops(TracedObjects) as [callers]:
+        for caller in callers:
+            with pytest.raises(Frozen):
+                await caller.query(TracedObjects.raise_frozen)
+            assert spans.get_finished_spans()[-1].attributes["error.type"] == "Frozen"
 
 
 async def test_each_call_is_a_client_span_without_its_arguments(spans: InMemorySpanExporter) -> None:

@@ -7,6 +7,7 @@ import threading
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, closing, suppress
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ from oarlock.machine.ports import TakesLong
 from oarlock.machine.versions import encode_switch
 from oarlock.sqlite import space
 from tests.library.remote.raw import RawClient
+from tests.library.remote.test_exceptions import Frozen, Seat
 from tests.polling import PATIENCE, until
 from tests.sqlite.cluster import Cluster
 from tests.sqlite.members import Bank, IndexedBank, Member
@@ -49,6 +51,12 @@ class Reports(Bank):
         else:
             assert may_finish.wait(PATIENCE)
         return first, self.last_id()
+
+    @oarlock.query
+    def refuse(self) -> None:
+        if not self.has_thread():
+            self.endless()
+        raise Frozen(Seat(1, Decimal(2)))
 
     @oarlock.query
     def has_thread(self) -> bool:
@@ -95,6 +103,12 @@ async def test_it_sees_one_state_while_writes_continue_and_is_not_cached(caller:
     may_finish.set()
     assert await report == (0, 0)
     assert await stale.query(Reports.report) == (1, 1)
+
+
+async def test_it_can_raise_a_frozen_exception(caller: Any) -> None:
+    with pytest.raises(Frozen) as raised:
+        await caller.query(Reports.refuse)
+    assert raised.value.seat == (1, 2)
 
 
 async def test_a_warning_can_name_it_during_and_after_its_run(

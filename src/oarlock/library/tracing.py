@@ -7,12 +7,12 @@ in the caller's process, so no message and no entry has a trace's ID.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from functools import lru_cache
 from sys import modules
 from typing import Any
 
 from oarlock.library.outcomes import outcome_of
+from oarlock.machine.blocks import block
 from oarlock.machine.parts import locate
 from oarlock.machine.versions import BUILT_IN
 
@@ -35,7 +35,7 @@ def _tracer_of(provider: Any) -> Any:
     return provider.get_tracer("oarlock")
 
 
-@contextmanager
+@block
 def call_span(kind: str, machine: Any, prefix: str, method: Any, member: Callable[[], str]) -> Iterator[None]:
     """Record a call as a span. Neither its arguments nor the message of its exception are recorded.
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
 from oarlock.errors import UsageError
+from oarlock.machine.blocks import block
 
 SECONDS_MAX = 24 * 60 * 60.0
 """The maximum lease duration of a lock or of a task in a work queue."""
@@ -110,7 +110,7 @@ def running_epoch() -> int:
     return 0 if clock is None or clock.extensions is None else int(clock.extensions.epoch.number)
 
 
-@contextmanager
+@block
 def at(seconds: float) -> Iterator[None]:
     """Set the time for commands that a unit test calls without a replica: ``with at(5.0): locks.acquire(…)``.
 

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
 from contextvars import ContextVar
 from zlib import crc32
 
 import msgspec
 
 from oarlock.errors import IncompatibleCode, UsageError
+from oarlock.machine.blocks import block
 
 BUILT_IN = "oarlock/"
 """The prefix of the built-in commands. The prefix cannot collide with a method or attribute name."""
@@ -151,7 +151,7 @@ def machine_version() -> int:
     return version.number
 
 
-@contextmanager
+@block
 def at_version(number: int) -> Iterator[None]:
     """Set the version for commands that a unit test calls without a replica."""
     before = current_version.set(ClusterVersion(check_version(number, "the version")))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from functools import partial
 
 from oarlock.errors import RequestTimeout, UsageError
@@ -15,6 +14,7 @@ from oarlock.library.remote.messages import Result
 from oarlock.library.results import TooLarge
 from oarlock.library.serving.reads import Reads
 from oarlock.machine.backends.base import QueryInterrupted
+from oarlock.machine.blocks import async_block
 
 
 class Queries:
@@ -99,7 +99,7 @@ class Queries:
         """Return the log index and the age of the state that a query has just read."""
         return self._reads.machine.applied_index, self._reads.age if with_age else None
 
-    @asynccontextmanager
+    @async_block
     async def _in_turn(
         self, call: bytes, timeout: float, writable: asyncio.Event | None
     ) -> AsyncIterator[None]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import closing, suppress
 from contextvars import copy_context
 from functools import partial
 
@@ -20,6 +20,7 @@ from oarlock.host.concurrency.threads import start_thread
 from oarlock.host.pauses import slow_query
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.base import Pin, QueryInterrupted
+from oarlock.machine.blocks import async_block
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.versions import at_version
 
@@ -115,11 +116,13 @@ class SlowQueries:
             has_ended.set()
 
         def work(pin: Pin, version: int, clock: QueryClock) -> None:
-            try:
-                with closing(pin), slow_query(name):
-                    results.append(pin.read(partial(self._machine.read, at_version(version)(query), clock)))
-            except BaseException as error:
-                errors.append(error)
+            read = partial(self._machine.read, at_version(version)(query), clock)
+            with slow_query(name):  # A frozen exception cannot pass through it.
+                try:
+                    with closing(pin):
+                        results.append(pin.read(read))
+                except BaseException as error:
+                    errors.append(error)
             with suppress(RuntimeError):  # The event loop has been closed.
                 self._loop.call_soon_threadsafe(end)
 
@@ -151,7 +154,7 @@ class SlowQueries:
         return pin
 
 
-@asynccontextmanager
+@async_block
 async def _within(timeout: float) -> AsyncIterator[None]:
     try:
         async with asyncio.timeout(timeout) as limit:
