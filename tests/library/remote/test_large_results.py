@@ -275,3 +275,31 @@ def test_encoding_takes_no_python_calls_for_each_item() -> None:
         return events.count("call")
 
     assert calls_for(20_000) < 50
+
+
+@dataclass(frozen=True)
+class Sealed(Exception):
+    pages: int
+
+
+class Sealing(Archive):
+    @oarlock.query
+    def unless_sealed(self) -> dict[int, Any]:
+        if self.pages:
+            raise Sealed(self.pages)
+        return self.numbers
+
+
+@pytest.mark.slow
+async def test_a_long_query_that_runs_again_can_raise_a_frozen_exception(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = await members.start(kind=Sealing)
+    await member.submit(Sealing.fill, 0, LONG)
+
+    async def give_up(_: results.LongResult) -> None:
+        await member.submit(Sealing.fill, 1, 0)
+
+    monkeypatch.setattr(results.LongResult, "encode", give_up)
+    with pytest.raises(Sealed):
+        await members.connect(kind=Sealing).query(Sealing.unless_sealed)
