@@ -32,6 +32,13 @@ def _preparing() -> Iterator[None]:
             f"{error}: annotations are evaluated at run time, so define or import their types at the top "
             "level of the module, outside `if TYPE_CHECKING`"
         ) from None
+    except TypeError as error:
+        if not str(error).endswith("is not supported"):
+            raise
+        raise TypeError(
+            f"{error}: name a class in its place. For a sentinel, use None, or an empty dataclass if None "
+            "is a value, too"
+        ) from None
     except RecursionError:
         raise TypeError(
             "a type alias refers to itself: write Any at that place, or use a recursive dataclass"

@@ -447,8 +447,28 @@ class MethodSignature(metaclass=Slotted):
             raise UsageError(f"{self.qualname}: {error}") from None
         given = bound.arguments
         if not all(map(given.__contains__, self.names[: len(given) - 1])):
-            bound.apply_defaults()  # arguments are stored by position, so there must be no gaps
-        return tuple(bound.arguments.values())[1:]
+            return self._with_defaults(given)
+        return tuple(given.values())[1:]
+
+    def _with_defaults(self, given: dict[str, Any]) -> tuple[Any, ...]:
+        """Fill the gaps between arguments, which are stored by position. Raises `UsageError`."""
+        arguments: list[Any] = []
+        for name, gate in zip(self.names, self._gates, strict=True):
+            value = given.get(name, self.signature.parameters[name].default)
+            try:
+                if name not in given and type(value) not in gate.atoms:
+                    gate.pass_(value)
+            except Rejected:
+                later = [each for each in self.names[len(arguments) :] if each in given]
+                if not later:  # The method supplies this default itself.
+                    break
+                raise UsageError(
+                    f"{self.qualname}: a call that passes {later[0]} also stores the default of {name}, but "
+                    f"{value!r:.100} cannot be stored under its annotation: pass {name} too, or give it a "
+                    "default that its annotation allows, such as None with `| None`"
+                ) from None
+            arguments.append(value)
+        return tuple(arguments)
 
     def accepts(self, count: int) -> bool:
         """Whether a call may have arguments for only so many of the first parameters."""
