@@ -34,6 +34,7 @@ from oarlock.machine.values.calls import (
     is_too_deep,
     spec_of,
 )
+from oarlock.machine.values.ignored_types import check_method
 from oarlock.machine.versions import BUILT_IN, check_version, declared_by
 
 
@@ -93,6 +94,9 @@ class CommandTable:
                     raise
                 self._unusable[path] = str(error)  # a program need not call a part of a part
         self._add(machine, "")
+        # The methods of a part are left out, because its owner may be their only caller.
+        for function in (*commands_of(type(machine)).values(), *queries_of(type(machine))):
+            check_method(machine, spec_of(function, machine))
         self.extensions = Extensions(machine)
         self._add(self.extensions, BUILT_IN)
         self._add(self.extensions.locks, LOCKS)

@@ -83,6 +83,7 @@ class ObjectBackend(Backend):
         self._derived = None if self._methods is None else self._methods.derived
         self._has_loaded = False
         if self._derived is not None:
+            self._derived.check_types()
             self.is_derived = True
             for name in self._derived.popped_sets:
                 self.surprises[f"{name}.pop"] = (

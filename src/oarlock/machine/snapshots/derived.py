@@ -43,6 +43,7 @@ from oarlock.machine.snapshots.copies import copy_of, count_arguments
 from oarlock.machine.snapshots.initial import InitialState
 from oarlock.machine.snapshots.settings import COMMANDS, Changes, checksum_of, mutable_ids
 from oarlock.machine.values.generics import hints_of
+from oarlock.machine.values.ignored_types import check_attribute
 from oarlock.machine.versions import declared_by
 
 _CONTAINERS = (defaultdict, OrderedDict, Counter, deque)
@@ -101,6 +102,7 @@ class DerivedPair:
         hints = {name: each for name, each in hints.items() if name not in self.unstorable}
         self.constants = frozenset(own.keys() - hints.keys())
         self._machine, self._names = machine, list(hints)
+        self._hints = {name: each for name, each in hints.items() if name not in parts}
         self.type: Any = typing.cast(Any, typing.TypedDict)(
             cls.__name__, by_former_names(cls, hints), total=False
         )
@@ -172,6 +174,14 @@ class DerivedPair:
         if name not in own or name in self._names or name in self.unstorable:
             return False
         return not _error_of_storing(_storable(type(own[name])), own, name)
+
+    def check_types(self) -> None:
+        """Raise `UsageError` if commands could put a value into the state that loses its annotated type."""
+        for name, hint in self._hints.items():
+            if name not in self.settings:
+                check_attribute(self._machine, name, hint)
+        for pair in self._pairs.values():
+            pair.check_types()
 
     def snapshot(self, machine: Any) -> dict[str, Any]:
         own = attributes(machine)
