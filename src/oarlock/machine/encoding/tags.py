@@ -102,7 +102,13 @@ class Tagger:
         return value if is_kept else dict(zip(keys, values, strict=True))
 
     def _choice(self, tree: Tree, value: Any) -> Any:
-        if (alternative := alternative_for(tree, value)) is None:
+        alternative = alternative_for(tree, value)
+        if self._untyped and tree.is_union_with_any:
+            if alternative and alternative.kind is Kind.RECORD and _is_instance(value, alternative):
+                return self._record(alternative, value, must_tag=True)
+            if not _has_container_for(tree, value):
+                return self._any(tree, value)
+        if alternative is None:
             return value
         if alternative.kind is Kind.RECORD and is_ambiguous(tree):
             return self._record(alternative, value, must_tag=True)
@@ -247,6 +253,15 @@ def alternative_for(choice: Tree, value: Any) -> Tree | None:
     else:
         return None
     return found[0] if len(found) == 1 else None
+
+
+def _has_container_for(choice: Tree, value: Any) -> bool:
+    """Whether a reader could take a value with the tags of `Any` for another alternative of a union."""
+    if isinstance(value, list):
+        return any(each.kind in (Kind.ITEMS, Kind.PLACES) for each in choice.inner)
+    styles = [each.record.style for each in choice.inner if each.kind is Kind.RECORD]
+    is_typed_dict = Style.TYPED_DICT in styles and isinstance(value, MAPPINGS)
+    return is_typed_dict or any(each.kind is Kind.PAIRS for each in choice.inner)
 
 
 def _fits(tree: Tree, value: Mapping[Any, Any]) -> bool:

@@ -99,6 +99,12 @@ class Tree:
         return any(each.kind is Kind.UNTYPED for each in self.walk())
 
     @cached_property
+    def is_union_with_any(self) -> bool:
+        """Whether this is a union that msgspec decodes as `Any`, whatever its other alternatives are."""
+        is_open = self.kind is Kind.CHOICE and any(each.kind is Kind.UNTYPED for each in self.inner)
+        return is_open and self.native is not None
+
+    @cached_property
     def is_misread(self) -> bool:
         """Whether the type has an alias that msgspec reads by itself, and would take for another type."""
         return any(

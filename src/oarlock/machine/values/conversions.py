@@ -33,6 +33,9 @@ _CODE_ADVICE = (
     "`__post_init__` and validators run again whenever a value is decoded, so let them keep a value that is "
     "already set, or move this code into a function that creates the object"
 )
+UNION_ADVICE = (
+    "a union with Any or a type variable counts as Any, so name all its types instead, or pass plain data"
+)
 _TIME_ADVICE = "a ZoneInfo needs a date, so pass a datetime, or a time with a fixed offset"
 
 
@@ -66,6 +69,7 @@ class Place(NamedTuple):
     under_code: bool = False
     """Whether an enclosing record has validators or `__post_init__`."""
     in_set: bool = False
+    in_union_with_any: bool = False
 
     def below(self, step: str) -> Place:
         return self._replace(path=self.path + step)
@@ -204,6 +208,8 @@ class Conversions:
     def _choice(self, tree: Tree, given: Any, received: Any, place: Place) -> Iterator[Change]:
         untyped = next((each for each in tree.inner if each.kind is Kind.UNTYPED), None)
         alternative = untyped or alternative_for(tree, received)
+        if tree.is_union_with_any:
+            place = place._replace(in_union_with_any=True)
         classes = [each.cls for each in tree.inner]
         if type(given) is not type(received) and type(given) in classes and type(received) in classes:
             return iter(_compared(given, received, place))  # One alternative has become another.
@@ -377,7 +383,10 @@ def _like(untyped: Tree, container: Any) -> Tree:
 
 def _compared(given: Any, received: Any, place: Place) -> list[Change]:
     found = Comparison().differences(given, received)
-    return [_change(each, given, received, place) for each in found if not each.is_sharing]
+    changes = [_change(each, given, received, place) for each in found if not each.is_sharing]
+    if place.in_union_with_any:  # The usual advice may name a type that the union has already.
+        return [each._replace(advice=UNION_ADVICE) if each.is_replaced else each for each in changes]
+    return changes
 
 
 def _change(difference: Difference, given: Any, received: Any, place: Place) -> Change:

@@ -30,29 +30,32 @@ _DICTIONARIES = (dict, Counter, defaultdict)
 """The dictionaries whose order msgspec gets right. It ignores `move_to_end` of an `OrderedDict`."""
 
 
-def exemption_test(tree: Tree) -> Test | None:
+def exemption_test(tree: Tree, *, trusts_unions: bool = False) -> Test | None:
     """Return a function that recognizes the values of a type that need neither a tag nor a comparison.
 
     Return None if no value needs them. That is so for scalars, and for lists, tuples and sets of them:
     whatever decodes as such a type is the value itself, or a listed conversion.
+
+    Args:
+        trusts_unions: Whether the alternatives of a union with `Any` count, although msgspec ignores them.
     """
-    return _never if tree.native is None or has_renames(tree) else _test(tree, {})
+    return _never if tree.native is None or has_renames(tree) else _test(tree, {}, trusts_unions)
 
 
 def _never(value: Any) -> bool:
     return False
 
 
-def _test(tree: Tree, records: dict[Tree, Test]) -> Test | None:
+def _test(tree: Tree, records: dict[Tree, Test], trusts_unions: bool) -> Test | None:
     if tree.kind is Kind.LEAF:
         return _leaf_test(tree)
-    if tree.kind is Kind.UNTYPED:
+    if tree.kind is Kind.UNTYPED or (tree.is_union_with_any and not trusts_unions):
         return is_plain
     if tree.kind is Kind.RECORD:
-        return records.get(tree) or _record_test(tree, records)
+        return records.get(tree) or _record_test(tree, records, trusts_unions)
     if tree.cls is FrozenDict:
         return _never
-    tests = [_test(each, records) for each in tree.inner]
+    tests = [_test(each, records, trusts_unions) for each in tree.inner]
     if not any(tests) and tree.kind is not Kind.PAIRS:
         return None
     if tree.kind is Kind.CHOICE:
@@ -103,7 +106,7 @@ def _container_test(tree: Tree, tests: list[Test | None]) -> Test:
     )
 
 
-def _record_test(tree: Tree, records: dict[Tree, Test]) -> Test:
+def _record_test(tree: Tree, records: dict[Tree, Test], trusts_unions: bool) -> Test:
     record, cls = tree.record, tree.cls
     if record.has_code or (record.style is Style.ATTRS and any(name[0] == "_" for name in record.names)):
         return _never
@@ -125,5 +128,7 @@ def _record_test(tree: Tree, records: dict[Tree, Test]) -> Test:
 
     # The test is registered first, because the class may be recursive.
     records[tree] = is_exempt_dict if record.style is Style.TYPED_DICT else is_exempt_object
-    tests += [(name, test) for name, inner in tree.fields.values() if (test := _test(inner, records))]
+    tests += [
+        (name, test) for name, inner in tree.fields.values() if (test := _test(inner, records, trusts_unions))
+    ]
     return records[tree]

@@ -34,7 +34,7 @@ from oarlock.machine.encoding.type_tree import with_subclasses
 from oarlock.machine.encoding.warnings import warn_once
 from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.values.constraints import constraints_test, has_only_instances, has_validators
-from oarlock.machine.values.conversions import Change, Conversions, Place, TimeChange
+from oarlock.machine.values.conversions import UNION_ADVICE, Change, Conversions, Place, TimeChange
 from oarlock.machine.values.exemptions import exemption_test
 from oarlock.machine.values.iterators import holds_iterator
 
@@ -108,12 +108,16 @@ class Gate:
         has_models = any(each.is_model for each in self.codec.tree.records)
         self._is_trusted = boundary is Boundary.RESULT or (boundary is Boundary.ITEM and not has_models)
         self.exactness = Exactness(self.codec.tree)
-        self._is_exempt = exemption_test(self.codec.tree)
+        # compat-data: 0.11. A battery has to store what it stored then, which the comparison might change.
+        self._is_exempt = exemption_test(self.codec.tree, trusts_unions=boundary is Boundary.ITEM)
+        has_union = any(each.is_union_with_any for each in self.codec.tree.walk())
+        self._is_safe = exemption_test(self.codec.tree) if has_union and boundary is Boundary.ITEM else None
         self._encodes_first = self.codec.tree.has_untyped and not self.codec.is_extended
         self._schema = Schema(annotation)
         # What a battery accepts is a part of what a logged command does, and so must never change.
         self._is_strict = not (has_effects or boundary is Boundary.ITEM)
-        self._never_refuses = has_effects and annotation is Any
+        is_any = annotation is Any or (self.codec.tree.is_union_with_any and self._encodes_first)
+        self._never_refuses = has_effects and is_any
         self.validate = (
             None if boundary in (Boundary.ITEM, Boundary.RESULT) else constraints_test(self.codec.tree)
         )
@@ -169,6 +173,8 @@ class Gate:
         if self._is_exempt is None or self._is_exempt(value):
             encoded = encoded or _encode(value)
             received = self._decode(self.codec.decode_untagged, encoded)
+            if self._is_safe is not None and not self._is_safe(value):
+                warn_once(self, f"{self._label} may turn an item into plain data: {UNION_ADVICE}")
             return self._with_details(value, Passed(encoded, received), self._schema.has_details)
         try:
             return self._pass_compared(value)
