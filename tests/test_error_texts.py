@@ -12,9 +12,12 @@ import pytest
 SOURCE = Path(__file__).parents[1] / "src/oarlock"
 READERS_OF_TEXTS = {
     "client/watch.py": ["etcd's reason for cancelling a watch"],
+    "decoders.py": ["msgspec's"],
     "errors.py": ["shortens a quoted timeout, and decides nothing"],
     "lab/site.py": ["edits HTML"],
     "machine/backends/entries.py": ["our own, in a logged failure, which has no code"],
+    "machine/blocks.py": ["Python's, for an attribute that cannot be assigned"],
+    "machine/encoding/type_tree.py": ["msgspec's"],
     "machine/values/gate.py": ["msgspec's"],
     "machine/encoding/reader.py": ["msgspec's"],
     "monitoring/sqlite_findings.py": ["a warning in a status, by the constant from which it was made"],
