@@ -211,9 +211,7 @@ class OutsideState:
     def _fingerprint(self, name: str, value: Any, uses: Uses) -> object:
         """Return something that is equal for two calls in one process only if the value has not changed."""
         if type(value) is _CACHED_FUNCTION:
-            results = _cached_results(value)
-            is_plain = all(map(is_immutable, results)) or uses.only_reads_results(name, results)
-            return None if is_plain and _sees_cached_results() else object()
+            return None if _has_fixed_results(name, value, uses) else object()
         if type(value) is ContextVar:
             return uses.calls(name, "get") and self._adapter.context.has_changed(value)
         if (owner := owner_of(value)) is not None:
@@ -327,6 +325,13 @@ def _digest(value: Any) -> object:
 def _is_stream(value: Any) -> bool:
     """Whether an object has a position or contents that nothing reveals, like a generator."""
     return _is_iterator(value) or type(value).__module__ in _STREAMS
+
+
+def _has_fixed_results(name: str, function: Any, uses: Uses) -> bool:
+    """Whether no command can change what a cached function returns."""
+    results = _cached_results(function)
+    is_plain = all(map(is_immutable, results)) or uses.only_reads_results(name, results)
+    return is_plain and _sees_cached_results()
 
 
 def _cached_results(function: Any) -> list[Any]:

@@ -78,12 +78,7 @@ class ReplayCheck:
         self._code, self._earlier = code, recorded.code
         self.is_unchanged = bool(code and recorded.code and code.whole == recorded.code.whole)
         self.is_changed = recorded.code is not None and not self.is_unchanged
-        self._is_edited = bool(
-            code
-            and recorded.code
-            and code.sources != recorded.code.sources
-            and not had_same_files(recorded.code, adapter)
-        )
+        self._is_edited = _has_other_files(code, recorded.code, adapter)
         indexes = sorted(index for index in recorded.states if index > adapter.applied_index)
         self._states = {
             index: recorded.states[index] for index in indexes[:: -(len(indexes) // _STATES_MAX + 1)]
@@ -372,6 +367,12 @@ class ReplayCheck:
             f"stop this member, remove {self._directory} and start it again. Do the same on every other "
             "member that says so"
         )
+
+
+def _has_other_files(code: Code | None, earlier: Code | None, adapter: MachineAdapter) -> bool:
+    if code is None or earlier is None:
+        return False
+    return code.sources != earlier.sources and not had_same_files(earlier, adapter)
 
 
 def warn_of_other_sqlite(first: int, last: int, engine: str, needed: str = "") -> None:

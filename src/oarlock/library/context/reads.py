@@ -101,10 +101,8 @@ class _Code:
 
     def __init__(self, program: Program, roots: list[Any], machines: list[Any]) -> None:
         self._program = program
-        members = [item for cls in _classes_around(program, machines) for item in [*vars(cls).items()]]
-        members = [(name, each) for name, each in members if _may_run_in_query(name, each)]
         held = [item for each in machines for item in [*getattr(each, "__dict__", {}).items()]]
-        members += [(name, each) for name, each in held if callable(each)]
+        members = _members_around(program, machines, held)
         named: list[tuple[str, Any]] = []
         while True:
             self._reach = Reach(program, roots, named)
@@ -202,6 +200,15 @@ def _may_run_in_query(name: str, member: Any) -> bool:
     if name[:2] == "__":
         return name not in _NOT_OF_READS and type(original_function(member)) is FunctionType
     return _kind_of(member) != "command"
+
+
+def _members_around(
+    program: Program, machines: list[Any], held: list[tuple[str, Any]]
+) -> list[tuple[str, Any]]:
+    """Return the attributes of classes, and those that the state machines hold, which a query may run."""
+    members = [item for cls in _classes_around(program, machines) for item in [*vars(cls).items()]]
+    members = [(name, each) for name, each in members if _may_run_in_query(name, each)]
+    return members + [(name, each) for name, each in held if callable(each)]
 
 
 def _classes_around(program: Program, machines: list[Any]) -> list[type]:

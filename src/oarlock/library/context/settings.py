@@ -120,8 +120,7 @@ class _Effects:
                     settings.append(_Setting(mention.called_until, mention.entered_until or until, bypass))
         # A conditional setting only counts with a read in sight: an operator or a library may read anywhere.
         sets |= any(each.covers(read) for each in settings for read in reads)
-        certain = [each for each in settings if not each.bypass.hands_back]
-        lasts = any(each.until == _END or _is_generator(function.__code__) for each in certain)
+        lasts = _outlasts(function.__code__, settings)
         return _Effect(any(not any(each.covers(read) for each in settings) for read in reads), sets, lasts)
 
     def _effects_in(
@@ -158,6 +157,12 @@ class _Effects:
         if value is None:
             return self._by_name.get(mention.name, [])
         return [] if mention.attribute else self.behind(value)
+
+
+def _outlasts(code: CodeType, settings: list[_Setting]) -> bool:
+    """Whether a function surely leaves the variable set for its caller."""
+    certain = [each for each in settings if not each.bypass.hands_back]
+    return any(each.until == _END or _is_generator(code) for each in certain)
 
 
 def _is_generator(code: CodeType) -> bool:

@@ -184,10 +184,7 @@ def _conditions_of(
     *operand, last = (each for each in before if each.opname != "COPY")
     names = {name for each in operand for name in _names_of(each)}
     keys = _labels_in(each for each in operand if each.opname in _CONSTANTS)
-    calls = [each for each in piece if each.offset > test.offset and each.opname.startswith("CALL")]
-    is_operator = before[-1].opname == "COPY" and test.offset > piece[0].offset  # `and` or `or`
-    falls_through = is_operator or (calls or piece)[0].offset < test.argval
-    is_unset = falls_through == test.opname.endswith(("IF_TRUE", "IF_NOT_NONE"))
+    is_unset = _falls_through(before[-1], test, piece) == test.opname.endswith(("IF_TRUE", "IF_NOT_NONE"))
     if last.opname == "CONTAINS_OP" and last.arg:  # `not in`
         is_unset = not is_unset
     if names >= {"isinstance", "dict"} and not is_unset:
@@ -195,10 +192,18 @@ def _conditions_of(
     if is_unset and last.opname.startswith(("LOAD_ATTR", "LOAD_FAST")):
         subject = last.argval if last.opname == "LOAD_ATTR" else ""
         yield Condition("none" if test.opname.endswith("NONE") else "false", subject)
-    elif is_unset and keys and (last.opname == "CONTAINS_OP" or (last.opname == "CALL" and "get" in names)):
+    elif is_unset and keys and last.opname == ("CALL" if "get" in names else "CONTAINS_OP"):
         yield from (Condition("absent", each) for each in keys)
     else:
         yield Condition("other")
+
+
+def _falls_through(previous: dis.Instruction, test: dis.Instruction, piece: list[dis.Instruction]) -> bool:
+    """Whether the calls in a statement run if a test does not jump."""
+    if previous.opname == "COPY" and test.offset > piece[0].offset:  # `and` or `or`
+        return True
+    calls = [each for each in piece if each.offset > test.offset and each.opname.startswith("CALL")]
+    return bool((calls or piece)[0].offset < test.argval)
 
 
 def _statements_in(code: CodeType) -> Iterator[list[dis.Instruction]]:

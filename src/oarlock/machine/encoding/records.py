@@ -80,8 +80,7 @@ class Record:
         self.style = style
         written = _FIELDS[style](annotation, self.cls)
         self.fields = [each._replace(annotation=_expanded(each, style)) for each in written]
-        pairs = zip(written, self.fields, strict=True)
-        self.aliased = [each.annotation for each, plain in pairs if each.annotation is not plain.annotation]
+        self.aliased = _aliased(written, self.fields)
         self.has_aliases, self.is_misread = bool(self.aliased), any(map(is_misread, self.aliased))
         self.names = frozenset(each.name for each in self.fields)
         config: Any = getattr(self.cls, "__struct_config__", None)
@@ -173,6 +172,12 @@ class Record:
 
 
 _HOOKS = {Style.DATACLASS: "__post_init__", Style.STRUCT: "__post_init__", Style.ATTRS: "__attrs_post_init__"}
+
+
+def _aliased(written: list[Field], expanded: list[Field]) -> list[Any]:
+    """Return those annotations of some fields that have aliases."""
+    pairs = zip(written, expanded, strict=True)
+    return [each.annotation for each, plain in pairs if each.annotation is not plain.annotation]
 
 
 def _expanded(field: Field, style: Style) -> Any:

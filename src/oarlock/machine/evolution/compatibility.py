@@ -118,6 +118,13 @@ def _mismatches(
         yield from _check_value(value, ours, theirs, reader, writer, left, is_guess)
 
 
+def _without_aliases(value: Any, node: Node) -> Any:
+    """Return the fields of a stored record under the names that its node has for them."""
+    if (aliases := node.local.aliases) and type(value) is dict:
+        return {key if aliases.get(key, key) in value else aliases[key]: value[key] for key in value}
+    return value
+
+
 def _check_value(
     value: Any,
     ours: Node,
@@ -137,8 +144,7 @@ def _check_value(
         if meant is not ANY:  # otherwise, a model has its own way to encode this type
             yield Mismatch(Problem.REJECTED, f"{value!r:.40} is not of the type {ours.label or ours.kind}")
     elif node.kind in ("record", "array"):
-        if (aliases := node.local.aliases) and type(value) is dict:
-            value = {key if aliases.get(key, key) in value else aliases[key]: value[key] for key in value}
+        value = _without_aliases(value, node)
         yield from _check_stored_fields(value, node, meant)
         yield from _check_missing_fields(value, node, meant)
         yield from _check_defaults(value, node, meant, reader, writer)

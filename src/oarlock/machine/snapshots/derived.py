@@ -88,10 +88,7 @@ class DerivedPair:
         self._pairs = _pairs_of_parts(machine, outer)
         parts = _types_of_parts(own, self._pairs)
         hints = annotated | parts
-        errors = {
-            name: _error_of_storing(each, own, name) for name, each in hints.items() if name not in parts
-        }
-        self.unstorable = {name: error for name, error in errors.items() if error}
+        self.unstorable = _unstorable(hints, own, parts)
         self.unstorable |= _replaced_parts(machine, self.unstorable)
         self.untyped = [
             name
@@ -314,6 +311,12 @@ def _doubtful_among(own: dict[str, Any], constants: frozenset[str], changes: Cha
     """Return the constants that commands could change after all."""
     state = mutable_ids(each for name, each in own.items() if name not in constants) if constants else set()
     return [name for name in own if name in constants and not changes.is_constant(name, own[name], state)]
+
+
+def _unstorable(hints: dict[str, Any], own: dict[str, Any], parts: dict[str, Any]) -> dict[str, str]:
+    """Return why each attribute that is no part cannot be stored, if it cannot."""
+    errors = {name: _error_of_storing(each, own, name) for name, each in hints.items() if name not in parts}
+    return {name: error for name, error in errors.items() if error}
 
 
 def _error_of_storing(hint: Any, own: dict[str, Any], name: str) -> str:

@@ -84,13 +84,7 @@ class MethodSignature(metaclass=Slotted):
         self._logged_name = (*self.former_names, self.name)[0]
         hints = hints_of(function, machine)  # This comes first, because it explains an undefined name.
         self.signature = inspect.signature(function)
-        parameters = list(self.signature.parameters.values())[1:]
-        for parameter in parameters:
-            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
-                raise UsageError(
-                    f"{function.__qualname__}: parameter {parameter.name} cannot have * or **: name each "
-                    "parameter, or take a list or a dict"
-                )
+        parameters = _parameters_of(self.qualname, self.signature)
         self.names = [parameter.name for parameter in parameters]
         self.keywords = tuple(each.name for each in parameters if each.kind is each.KEYWORD_ONLY)
         self.annotations = [hints.get(name, Any) for name in self.names]
@@ -505,6 +499,18 @@ class MethodSignature(metaclass=Slotted):
         return self.arguments_of(
             Call(self.name, raw, shape=self.shape, details=details if any(details) else None, tagged=tagged)
         )
+
+
+def _parameters_of(method: str, signature: inspect.Signature) -> list[inspect.Parameter]:
+    """Return the parameters after `self`. Raises `UsageError` if one takes any number of arguments."""
+    parameters = list(signature.parameters.values())[1:]
+    for parameter in parameters:
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            raise UsageError(
+                f"{method}: parameter {parameter.name} cannot have * or **: name each parameter, or take a "
+                "list or a dict"
+            )
+    return parameters
 
 
 def _stored_in_every_call(parameters: list[inspect.Parameter]) -> list[str]:
