@@ -240,9 +240,14 @@ BY_FILES = Tenure(2, AUTOMATIC, sources=7, commands=(Basis.FILES,))
 
 def on_hosts(sources, files, tenure: Tenure, without_imports=None) -> dict[int, Report]:
     """Return the reports of members with these automatic builds and files. Files of 0 stand for 0.11."""
-    sums = dict(enumerate(zip(sources, files, without_imports or sources, strict=True), 1))
+    sums = dict(enumerate(zip(sources, without_imports or sources, files, strict=True), 1))
     return {
-        member: replace(each, all_sources=sums[member] if sums[member][1] else (), files=sums[member][1])
+        member: replace(
+            each,
+            sources=sums[member][1],
+            all_sources=sums[member] if sums[member][2] else (),
+            files=sums[member][2],
+        )
         for member, each in automatic(*sources, tenure=tenure).items()
     }
 
@@ -277,6 +282,20 @@ def test_an_imported_file_that_differs_between_hosts_is_left_out_of_the_build_th
     assert (following.sources, following.basis, following.is_paused) == (9, Basis.WITHOUT_IMPORTS, False)
 
 
+def test_a_setting_stays_covered_while_an_imported_file_differs_on_one_host() -> None:
+    reports = on_hosts((1, 2, 3), (7, 7, 8), FIRST, without_imports=(8, 9, 8))
+    assert rules.wanted_basis(THREE, FIRST, reports, is_lasting=False) is Basis.WITHOUT_IMPORTS
+
+
+@pytest.mark.parametrize(("voters", "files"), [(3, (0, 7, 8)), (2, (7, 8))], ids=["upgrade", "two voters"])
+def test_all_members_keep_the_build_of_0_11_if_their_imported_files_differ(voters, files) -> None:
+    configuration, tenure = Configuration(voters=tuple(range(1, voters + 1))), replace(FIRST, sources=9)
+    reports = on_hosts((1, 2, 3)[:voters], files, tenure, without_imports=(9,) * voters)
+    reports = rules.on_basis(rules.wanted_basis(configuration, tenure, reports, is_lasting=False), reports)
+    following = rules.proposal(configuration, reports[2], reports, None) or tenure
+    assert (following.sources, following.is_paused) == (9, False)
+
+
 def test_a_member_executes_under_any_checksum_of_its_build() -> None:
     for basis in Basis:
         view = rules.on_basis(basis, on_hosts((1, 2), (7, 8), FIRST))
@@ -293,6 +312,6 @@ def test_all_execute_at_once_when_a_rollback_brings_a_member_that_ignores_source
 def test_a_member_that_can_get_no_snapshot_does_not_keep_another_from_rehearsing() -> None:
     paused = replace(FIRST, number=2, is_paused=True)
     heir = Report(AUTOMATIC, Condition.CURRENT, paused, 12, sources=2, is_unmigrated=True)
-    waiting = Report(AUTOMATIC, Condition.STANDING_BY, Tenure(), 6, awaits=FIRST, sources=2)
+    waiting = Report(AUTOMATIC, Condition.STANDING_BY, Tenure(), 6, offer=4, awaits=FIRST, sources=2)
     assert rules.needs_rehearsal(THREE, heir, {1: waiting, 2: waiting, 3: heir}, None)
     assert not rules.needs_rehearsal(THREE, heir, {1: waiting, 2: replace(heir, sources=1), 3: heir}, None)

@@ -180,7 +180,7 @@ def test_a_bug_that_ignores_the_source_files_is_caught(find_seed: FindSeed) -> N
         return "two builds" in (edit(["logging", "logging/dear"], seed).failure or "")
 
     with broken(
-        Mutation("no_files", "", build_rules.wanted_basis, "if _has_member_of_0_11(reports):", "if True:")
+        Mutation("no_files", "", build_rules.on_basis, "if _has_member_of_0_11(reports):", "if True:")
     ):
         find_seed(range(60), is_caught)
 

@@ -130,6 +130,7 @@ class Report(msgspec.Struct, frozen=True):
     leaving: tuple[NodeId, ...] = ()
     """The members that it is about to stop or to remove."""
     sources: int = 0
+    """Its `Build.sources`. An automatic build is announced `WITHOUT_IMPORTS`, and then put `on_basis`."""
     commands: tuple[int, ...] = ()
     """With `sources`, what a tenure of its build would list."""
     code_version: int = 0
@@ -267,9 +268,12 @@ def successor(configuration: Configuration, tenure: Tenure, reports: Reports) ->
 
 def on_basis(basis: Basis, reports: Reports) -> dict[NodeId, Report]:
     """Return the reports with the checksums that their automatic builds have on a basis."""
+    if _has_member_of_0_11(reports):  # All members have to decide from the same checksums.
+        return {**reports}
+    mark = (int(basis),) if basis else ()
     return {
-        member: replace(each, sources=each.all_sources[basis], commands=(int(basis), *each.commands))
-        if basis and each.all_sources
+        member: replace(each, sources=each.all_sources[basis], commands=(*mark, *each.commands))
+        if each.all_sources
         else each
         for member, each in reports.items()
     }
@@ -286,25 +290,31 @@ def wanted_basis(
     Args:
         is_lasting: See `must_open`.
     """
-    if _has_member_of_0_11(reports):
-        return Basis.EFFECT
+    present = _basis_of(tenure, reports)
     # With two voters, a rolling change of a setting looks like a split, and the build in force covers it.
     may_leave = is_lasting or len(configuration.voters) > 2
     for basis in Basis:
         view = on_basis(basis, reports)
         if not tenure.build:
             is_suitable = _has_majority(configuration, _automatic_voters(configuration, view))
-        elif basis < tenure.basis:
+        elif basis < present:
             is_suitable = _has_majority(configuration, _reliable(view))
         else:
-            is_suitable = (basis == tenure.basis or may_leave) and not is_split(configuration, tenure, view)
+            is_suitable = (basis == present or may_leave) and not is_split(configuration, tenure, view)
         if is_suitable:
             return basis
-    return tenure.basis
+    return present
+
+
+def _basis_of(tenure: Tenure, reports: Reports) -> Basis:  # compat-data: 0.11
+    """Return the basis of a tenure. Those of 0.11 have no mark, although they leave the imports out."""
+    sums = [each.all_sources for each in reports.values() if each.all_sources]
+    lacks_imports = any(each[Basis.WITHOUT_IMPORTS] == tenure.sources != each[Basis.EFFECT] for each in sums)
+    return Basis.WITHOUT_IMPORTS if lacks_imports else tenure.basis
 
 
 def _has_member_of_0_11(reports: Reports) -> bool:  # compat-peer: 0.11
-    """Whether a member with an automatic build knows only the usual basis."""
+    """Whether a member with an automatic build knows no `Basis`, and so reads only `Report.sources`."""
     return any(each.build == AUTOMATIC and not each.all_sources for each in reports.values())
 
 
@@ -360,7 +370,7 @@ def must_open(configuration: Configuration, tenure: Tenure, reports: Reports, *,
     executors = _in_force(_having(_reliable(reports), Condition.CURRENT), tenure)
     if executors and all(each.lacks_snapshots for each in executors.values()):
         return True
-    if tenure.basis and _has_member_of_0_11(reports):  # compat-peer: 0.11, in a rollback
+    if tenure.basis is Basis.FILES and _has_member_of_0_11(reports):  # compat-peer: 0.11, in a rollback
         voters = _automatic_voters(configuration, reports)
         return bool(voters) and not _has_majority(configuration, voters)
     # Different edits, as in a deployment beside a canary, may well give different answers.
@@ -470,11 +480,16 @@ def _rehearses_first(own: Report, reports: Reports) -> bool:
         return False
     able = {member: each for member, each in _reliable(reports).items() if _has_turn(each, own.tenure)}
     alike = [member for member, each in able.items() if each.identity == own.identity and _may_migrate(each)]
-    # Those that stand by only get a snapshot in a pause, from a member that has one or can write it.
-    has_source = any(each.offer for each in reports.values()) or _in_force(reports, own.tenure)
-    if not (own.tenure.is_paused and has_source):
-        alike = [member for member in alike if able[member].condition is Condition.CURRENT]
+    alike = [member for member in alike if _gets_state(able[member], own.tenure, reports)]
     return bool(alike) and able[min(alike, key=lambda member: (not able[member].was_ready, member))] is own
+
+
+def _gets_state(report: Report, tenure: Tenure, reports: Reports) -> bool:
+    """Whether a member has the state, or is about to load it. Only in a pause is a snapshot on its way."""
+    if report.condition is Condition.CURRENT or not tenure.is_paused:
+        return report.condition is Condition.CURRENT
+    has_source = bool(_in_force(reports, tenure)) or state_source(report, reports) is not None
+    return has_source or report.condition is Condition.BEHIND
 
 
 def _may_migrate(report: Report) -> bool:

@@ -14,7 +14,7 @@ from oarlock.library.builds.rules import Condition, Report
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.versions.peer_table import REPEAT_SECONDS, VALID_SECONDS, PeerTable
 from oarlock.library.versions.rollout import Rollout
-from oarlock.machine.built_in.tenure import AutomaticBuild, Tenure
+from oarlock.machine.built_in.tenure import AutomaticBuild, Basis, Tenure
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
 
@@ -167,6 +167,7 @@ class Roster:
     def _report(self) -> Report:
         runtime, tracker = self.runtime, self.tracker
         is_due = self.stored_index < tracker.due
+        all_sources = tracker.own.all_sources if isinstance(tracker.own, AutomaticBuild) else ()
         return Report(
             tracker.own.name,
             self._condition(),
@@ -175,7 +176,7 @@ class Roster:
             offer=0 if is_due or runtime.raft.unverified else self.stored_index,
             awaits=tracker.awaits if runtime.stands_by else None,
             leaving=tuple(self.leaving),
-            sources=tracker.own.sources,
+            sources=all_sources[Basis.WITHOUT_IMPORTS] if all_sources else tracker.own.sources,
             commands=tracker.commands,
             code_version=self._machine.adapter.code_version,
             version=tracker.version,
@@ -189,7 +190,7 @@ class Roster:
             executed=self._last_executed() if tracker.own.is_automatic else 0,
             files=self._machine.code.sources,
             bytecode=self._machine.bytecode,
-            all_sources=tracker.own.all_sources if isinstance(tracker.own, AutomaticBuild) else (),
+            all_sources=all_sources,
         )
 
     def _last_executed(self) -> int:

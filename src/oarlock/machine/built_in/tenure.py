@@ -27,10 +27,10 @@ class Basis(enum.IntEnum):
 
     EFFECT = 0
     """All that is known to decide the effect of commands."""
-    FILES = 1
+    WITHOUT_IMPORTS = 1
+    """The same without the files that commands import inside functions, for hosts that differ in those."""
+    FILES = 2
     """The source files, for hosts that differ in a setting."""
-    WITHOUT_IMPORTS = 2
-    """The first without the files that commands import inside functions, for hosts that differ in those."""
 
     @classmethod
     def of(cls, commands: tuple[int, ...]) -> Basis:
