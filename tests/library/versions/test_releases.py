@@ -48,14 +48,10 @@ class WithParts(Plain, batteries.Parts):
 
 class WithImport(Plain):
     @oarlock.command
-    def add(self, amounts: list[int]) -> int:
-        from fees import FEE
-
-        return super().add(amounts) - FEE
-
-    @oarlock.command
     def tag(self) -> list[str]:
-        return list({*"abcdefghijklmnop"})
+        from tags import TAGS
+
+        return list(TAGS)
 
 class InTables(oarlock.SqliteMachine):
     schema = "create table payments (amount integer)"
@@ -102,7 +98,7 @@ print(machine.total)
 @pytest.fixture
 def run(tmp_path: Path):
     (tmp_path / "shop.py").write_text(PROGRAM)
-    (tmp_path / "fees.py").write_text("FEE = 0")
+    (tmp_path / "tags.py").write_text("TAGS = {*'abcdefghijklmnop'}")
 
     def run(program: str, *arguments: str, **variables: str) -> list[str]:
         command, environment = [sys.executable, "-c", program, *arguments], os.environ | variables

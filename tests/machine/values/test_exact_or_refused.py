@@ -331,4 +331,4 @@ def test_the_previous_release_understands_such_calls_and_results(tmp_path, tmp_p
     assert done.returncode == 0, done.stderr
     their_call, answers, as_they_read = ast.literal_eval(path.read_text())
     assert repr([*map(decode, answers)]) == as_they_read
-    assert decode(apply(machine_of(value=EXACT[0]), their_call, decode_call(their_call))) == "9.50"
+    assert decode(apply(machine_of(value=EXACT[0]), their_call, decode_call(their_call))) == EXACT[0]

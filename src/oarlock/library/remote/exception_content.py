@@ -145,8 +145,10 @@ def _build(kind: Any, arguments: list[Any], attributes: dict[str, Any]) -> Excep
     elif kind is validation_error():
         error, arguments = _validation_error_of(*attributes[ITEMS]), []
     else:
-        constructors = (vars(base).get("__new__") for base in kind.__mro__)
-        error = next(each for each in constructors if type(each) is BuiltinFunctionType)(kind, *arguments)
+        # A generator that is dropped halfway would swallow the exception of a signal handler.
+        constructors = [vars(base).get("__new__") for base in kind.__mro__]
+        built_in = [each for each in constructors if type(each) is BuiltinFunctionType]
+        error = built_in[0](kind, *arguments)
         if not isinstance(kind.__init__, FunctionType):
             with suppress(TypeError):  # An argument has become text.
                 kind.__init__(error, *arguments)
