@@ -17,6 +17,7 @@ from oarlock.sim.campaigns.worker import Outcome
 from oarlock.sim.plan import LinkQuality, Parameters, Plan, draw
 from oarlock.sim.simulation import Report, Simulation
 from oarlock.sim.workloads.builds.edits import EditsWorkload
+from oarlock.sim.workloads.builds.tills import TILLS
 from oarlock.sim.workloads.builds.workload import BuildsWorkload
 from oarlock.storage import DataDir
 from tests.raft.mutation import Mutation, broken
@@ -206,6 +207,8 @@ def test_a_bug_that_trusts_the_records_after_a_power_failure_is_caught(find_seed
 
 @pytest.mark.slow
 def test_a_broken_build_stalls_on_members_that_have_no_snapshot_of_a_tenure() -> None:
-    report = Simulation(draw(15800045)).run()
+    workload = EditsWorkload([*TILLS])
+    workload.deployer.blackout_share = 0.0
+    report = Simulation(draw(15800045), workload=workload).run()
     assert report.failure is None
     assert "stalled deployments" in report.builds
