@@ -486,10 +486,11 @@ def _rehearses_first(own: Report, reports: Reports) -> bool:
 
 def _gets_state(report: Report, tenure: Tenure, reports: Reports) -> bool:
     """Whether a member has the state, or is about to load it. Only in a pause is a snapshot on its way."""
-    if report.condition is Condition.CURRENT or not tenure.is_paused:
+    if not tenure.is_paused:
         return report.condition is Condition.CURRENT
-    has_source = bool(_in_force(reports, tenure)) or state_source(report, reports) is not None
-    return has_source or report.condition is Condition.BEHIND
+    if report.condition in (Condition.CURRENT, Condition.BEHIND):
+        return True
+    return bool(_in_force(reports, tenure)) or state_source(report, reports) is not None
 
 
 def _may_migrate(report: Report) -> bool:
