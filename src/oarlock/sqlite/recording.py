@@ -52,6 +52,7 @@ class Frame(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Consecutive statements of a transaction."""
 
     texts: list[str]
+    """Those of the statements, and any markers of `oarlock.sqlite.portability`."""
     statements: list[Logged]
     result: bytes
     has_references: bool = False
@@ -77,12 +78,16 @@ class Recording:
         self._statements: list[msgspec.Raw] = []
         self._size = 0
 
-    def add(self, sql: str, parameters: Any, outcome: Outcome, drawn: list[Any]) -> None:
+    def add_text(self, sql: str) -> None:
         if sql not in self._texts:
             self._texts[sql] = len(self._texts)
             self._size += len(sql)
             if self._portability is not None and not self.differing_function:
                 self.differing_function = self._portability.function_in(sql)
+
+    def add(self, sql: str, parameters: Any, outcome: Outcome, drawn: list[Any]) -> None:
+        if sql not in self._texts:
+            self.add_text(sql)
         if self._misses_left > 0 and parameters:
             parameters = _mapped(self._referred, parameters)
         encoded = _encode((self._texts[sql], parameters, outcome, drawn))

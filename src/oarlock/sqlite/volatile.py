@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.sqlite.equal_functions import is_equal_date
 
 NEEDS_UPGRADE = (
     "this cluster still runs each command on every member, as Oarlock 0.7 does. It converts by itself once "
@@ -58,6 +59,7 @@ class VolatileFunctions:
         is_allowed: False while commands run on every member, so that all these values are refused.
         has_drawn: Whether any statement has drawn a value.
         has_read_clock: Whether a date function of this statement has used the clock or the local time zone.
+        differing_date: A date function of this statement that has had an unknown modifier or format, or "".
     """
 
     def __init__(self) -> None:
@@ -78,6 +80,7 @@ class VolatileFunctions:
         """
         self._drawn, self._logged, self._defines = drawn, logged, defines
         self._now, self._seed, self._count, self.has_read_clock = "", b"", 0, False
+        self.differing_date = ""
         self._results: dict[str | bytes, Any] = {}
         """The results of the calls that draw nothing when this statement repeats them."""
 
@@ -121,6 +124,8 @@ class VolatileFunctions:
         return self._draw(lambda: self._native(name, *arguments))
 
     def _date(self, name: str, arguments: tuple[Any, ...], key: str | bytes) -> Any:
+        if self._drawn is not None and not is_equal_date(name, arguments):
+            self.differing_date = name
         if not (dependency := dependency_of(name, *arguments)):
             return self._keep(key, self._native(name, *arguments))
         if not self.is_allowed:  # compat-data: 0.7

@@ -23,6 +23,7 @@ from oarlock.sqlite.connection import (
     code_of,
 )
 from oarlock.sqlite.full_text import FLUSH, TOUCH_SCHEMA, FullText, sets_option
+from oarlock.sqlite.portability import marker_for
 from oarlock.sqlite.recording import Logged, Outcome, Recording, checksum_of_rows
 from oarlock.sqlite.returned_rows import may_have_checksum
 from oarlock.sqlite.rules import PRIVATE
@@ -182,6 +183,8 @@ class Writer(Connection):
 
     def _record(self, sql: str, parameters: Any, outcome: Outcome, drawn: list[Any]) -> None:
         if self.recording is not None:
+            if self.volatile.differing_date:
+                self.recording.add_text(marker_for(self.volatile.differing_date))
             self.recording.add(sql, parameters, outcome, drawn)
         self.volatile.begin()  # An unfinished SELECT may go on drawing.
         self.abort_reason = ""
