@@ -45,6 +45,18 @@ READER_SECONDS = 5.0
 """How long a named pipe may be without a reader."""
 _POLL_SECONDS = 0.05
 
+type Describe = Callable[[], Label]
+"""Returns a backup's label. It is called after the last chunk, because only then all omissions are known."""
+
+
+def new_label(build: str | None = None, omitted: str = "") -> Label:
+    return Label(int(time.time()), build, omitted=omitted)
+
+
+def describe_capture(machine: MachineAdapter, capture: Capture) -> Describe:
+    build, may_omit = machine.extensions.tenure.build, machine.backend.may_omit_state
+    return lambda: new_label(build, getattr(capture, "omitted_state", "") if may_omit else "")
+
 
 async def back_up(
     runtime: Runtime, machine: MachineAdapter, captures: Captures, path: Path, large: LargeCaptures | None
@@ -71,8 +83,8 @@ async def back_up(
         else:
             capture = captures.snapshot()
         with closing(capture):
-            build = machine.extensions.tenure.build
-            await asyncio.to_thread(write_backup, path, snapshot, _paced(capture.chunks()), build)
+            describe = describe_capture(machine, capture)
+            await asyncio.to_thread(write_backup, path, snapshot, _paced(capture.chunks()), describe)
     except CaptureFailed as error:
         raise StorageError(f"{path}: cannot write the backup: {error}") from error
     for each in getattr(capture, "omissions", ()):
@@ -114,28 +126,29 @@ def _paced(chunks: Iterator[bytes]) -> Iterator[bytes]:
             yield chunk
 
 
-def write_backup(path: Path, snapshot: Snapshot, chunks: Iterable[bytes], build: str | None = None) -> None:
+def write_backup(
+    path: Path, snapshot: Snapshot, chunks: Iterable[bytes], describe: Describe = new_label
+) -> None:
     """Write and fsync a backup that only its owner can read. Blocks. Raises `StorageError`.
 
     An existing file is replaced atomically. A backup that this one does not continue is kept beside it. A
     link is followed, and a pipe or a device is written to.
     """
-    label = Label(int(time.time()), build)
     try:
         if path.exists() and not path.is_file():
             with open(_open_pipe(path), "wb") as pipe:
-                stream_backup(pipe.write, snapshot, chunks, label)
+                stream_backup(pipe.write, snapshot, chunks, describe)
         else:
-            _replace(Path(os.path.realpath(path)) if path.is_symlink() else path, snapshot, chunks, label)
+            _replace(Path(os.path.realpath(path)) if path.is_symlink() else path, snapshot, chunks, describe)
     except OSError as error:
         raise StorageError(f"{path}: cannot write the backup: {error.strerror or error}") from None
 
 
 def stream_backup(
-    write: Callable[[bytes], object], snapshot: Snapshot, chunks: Iterable[bytes], label: Label
+    write: Callable[[bytes], object], snapshot: Snapshot, chunks: Iterable[bytes], describe: Describe
 ) -> None:
     """Pass the bytes of a backup to a function, in order."""
-    _fill(cast(File, _Stream(write)), snapshot, chunks, label)
+    _fill(cast(File, _Stream(write)), snapshot, chunks, describe)
 
 
 class _Stream:
@@ -151,11 +164,11 @@ class _Stream:
         """Leave durability to the receiver."""
 
 
-def _fill(file: File, snapshot: Snapshot, chunks: Iterable[bytes], label: Label) -> None:
+def _fill(file: File, snapshot: Snapshot, chunks: Iterable[bytes], describe: Describe) -> None:
     writer = BlockWriter(file, BLOCK_BYTES)
     for chunk in chunks:
         writer.add(chunk)
-    writer.finish(snapshot, label)
+    writer.finish(snapshot, describe())
 
 
 def _open_pipe(path: Path) -> int:
@@ -175,13 +188,13 @@ def _open_pipe(path: Path) -> int:
     raise OSError("no program reads this pipe: start the reader first")
 
 
-def _replace(path: Path, snapshot: Snapshot, chunks: Iterable[bytes], label: Label) -> None:
+def _replace(path: Path, snapshot: Snapshot, chunks: Iterable[bytes], describe: Describe) -> None:
     files, temporary = RealFiles(), None
     try:
         descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", suffix=".tmp", dir=path.parent)
         os.close(descriptor)
         with closing(files.open(temporary := Path(name))) as file:
-            _fill(file, snapshot, chunks, label)
+            _fill(file, snapshot, chunks, describe)
         _keep_unless_continued(path, snapshot)
         files.rename(temporary, path)
         files.sync_dir(path.parent)
@@ -233,6 +246,7 @@ class BackupFile:
         with self._opened("this is not a complete backup of a Replica") as file:
             self.footer = read_footer(file, Path(name))
         self.snapshot = self.footer.stored.snapshot
+        self.label = self.footer.label or Label(0)
 
     @classmethod
     def at(cls, path: Path) -> BackupFile:

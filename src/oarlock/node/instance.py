@@ -197,6 +197,7 @@ class MemberInstance:
         runtime.was_bootstrapped = bool(history.id) or history.origin in (Origin.RESTORE, Origin.RECOVERY)
         runtime.is_contested = lambda: bool(self.history.conflicts())
         runtime.landmarks = lambda: tuple(map(astuple, self.history.current().landmarks))
+        runtime.incarnations = lambda: rules.own_incarnations(self.history.current())
         self.vetting.has_writes = lambda: runtime.has_requests or not is_new
         self.vetting.pause = runtime.pause
         self.locator = locator = (

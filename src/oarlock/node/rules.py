@@ -145,6 +145,11 @@ def merged(own: HandshakeParty, peer: History) -> History:
     return with_incarnations(history, own.member, known)
 
 
+def own_incarnations(history: History) -> tuple[int, ...]:
+    """Return the incarnations that no other history has. A forced recovery keeps those of its source."""
+    return () if history.origin == Origin.RECOVERY else tuple(each for _, each in history.incarnations)
+
+
 def with_incarnations(history: History, member: NodeId, known: dict[NodeId, int]) -> History:
     """Store data directory IDs in a `History` up to its size limit, starting with this member's own ID."""
     kept = sorted(known.items(), key=lambda item: (item[0] != member, item[0]))[:INCARNATIONS_MAX]

@@ -88,6 +88,7 @@ class Runtime(metaclass=Slotted):
         was_bootstrapped: whether the member knew at its start that its cluster exists, even without a log.
         is_contested: returns whether another cluster is known at the address of a current or former member.
         landmarks: returns the index, term and checksum of a few committed entries, which reveal a fork.
+        incarnations: returns the initial members' random IDs, which identify the history until it has an ID.
         gone: the peers that have been down for so long that a cluster which heals no longer waits for them.
         difference: the first difference between the replicas of the state machine, if one was found.
         reporter: assembles the status.
@@ -132,6 +133,7 @@ class Runtime(metaclass=Slotted):
         self.was_bootstrapped = False
         self.is_contested: Callable[[], bool] = lambda: False
         self.landmarks: Callable[[], tuple[tuple[Index, Term, int], ...]] = tuple
+        self.incarnations: Callable[[], tuple[int, ...]] = tuple
         self.gone: list[NodeId] = []
         self.difference: Difference | None = None
         self.startup = startup = Startup()

@@ -278,6 +278,8 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Why this member has stopped applying entries and serving requests; otherwise ""."""
     snapshot_problem: str = ""
     """The error that prevented capturing the state for the latest snapshot, or ""."""
+    omits_state: bool = False
+    """Whether that error is that the snapshot would lack part of the state, as the backups then do."""
     quarantined: tuple[str, ...] = ()
     """Backups of this member's earlier states that diverged from the majority."""
     warnings: tuple[str, ...] = ()

@@ -69,6 +69,10 @@ class Label(msgspec.Struct, frozen=True):
     """The writer's cluster token and `join`, which only a scheduled backup records."""
     landmarks: tuple[tuple[int, int, int], ...] = ()
     """Likewise, the index, term and checksum of a few entries that the writer has committed."""
+    history: int = 0
+    """The provisional ID that names a scheduled backup, if its cluster had no history ID yet."""
+    omitted: str = ""
+    """What the state lacks, although commands change it; "" unless the writer knew of something."""
 
 
 class Footer(msgspec.Struct, frozen=True, array_like=True):

@@ -77,29 +77,67 @@ async def test_a_failing_write_is_reported_long_before_it_is_late(fleet, shelf, 
     await is_reported(fleet["a"], "cannot write a backup: PermissionError", caplog)
 
 
-async def test_a_restore_on_two_of_three_hosts_reports_for_whom_its_backups_wait(
-    fleet, shelf, tmp_path, caplog, monkeypatch
-):
+@pytest.fixture
+def hasty(monkeypatch):
+    monkeypatch.setattr(backup_schedule, "_HISTORY_SECONDS", 0.1)
+
+
+async def comes_back_with(fleet, shelf, value):
+    """Lose all disks, and check the automatic restore, and that the new cluster succeeds the lost one."""
+    await lose(fleet, "".join(fleet.members))
+    await fleet.start(fleet.initial, backups=shelf(restore=True))
+    assert await add(fleet["a"]) == value + 1
+    await shelf.gets(value + 1)
+    assert not shelf.catalog().conflict()
+
+
+@pytest.mark.parametrize("returns", [False, True])
+async def test_two_of_three_restored_members_write_backups(fleet, shelf, hasty, returns):
     async def restore(name):
         peers = {each: fleet.url(each) for each in "abc"}
         await asyncio.to_thread(
             oarlock.restore, file, fleet.directory / name, name=name, initial_cluster=peers
         )
 
-    monkeypatch.setattr(backup_schedule, "GRACE_SECONDS_MIN", 0.1)
     file = await leave_backups(fleet, shelf)
     fleet.initial = "abc"
     await restore("a")
     await restore("b")
     await fleet.start("ab", backups=shelf())
-    for name in "ab":
-        await is_reported(fleet[name], "or replace them: c", caplog)
-    value = await add(fleet["a"])
-    await fleet["a"].backup(tmp_path / "by-hand.backup")
-    assert shelf.files() == [file]
-    await restore("c")
-    await fleet.start("c", backups=shelf())
-    await shelf.gets(value)
+    await shelf.gets(value := await add(fleet["a"]))
+    assert not fleet["a"].status().history.id
+    if returns:
+        await restore("c")
+        await fleet.start("c", backups=shelf())
+        await shelf.gets(value := await add(fleet["c"]))
+    await until(lambda: not any(map(gauge, fleet.members.values())))
+    await comes_back_with(fleet, shelf, value)
+
+
+@pytest.mark.parametrize("later_backups", [0, 1, 3])
+async def test_four_of_five_new_members_write_backups(fleet, shelf, hasty, later_backups):
+    fleet.initial = "abcde"
+    await fleet.start("bcde", backups=shelf())
+    first = await shelf.gets(value := await add(fleet["b"]))
+    assert not fleet["b"].status().history.id
+    if later_backups:
+        await fleet.start("a", backups=shelf())
+        await until(lambda: all(each.status().history.id for each in fleet.members.values()))
+    for _ in range(later_backups):
+        await shelf.gets(value := await add(fleet["a"]))
+    await until(lambda: first.exists() == (later_backups < 3))
+    await until(lambda: not any(map(gauge, fleet.members.values())))
+    await comes_back_with(fleet, shelf, value)
+
+
+async def test_a_cluster_without_a_history_id_is_told_from_another(fleet, shelf, tmp_path, hasty, caplog):
+    async with fleet_in(tmp_path / "staging") as staging:
+        fleet.initial = staging.initial = "abcde"
+        await asyncio.gather(*(each.start("abcd", backups=shelf()) for each in (fleet, staging)))
+        await shelf.gets(await add(fleet["a"]))
+        await shelf.gets(await add(staging["a"], 100))
+    await shelf.gets(await add(fleet["a"]))
+    await is_reported(fleet["a"], "has backups of 2 clusters", caplog)
 
 
 async def test_a_conflict_is_reported(fleet, shelf, tmp_path, caplog):

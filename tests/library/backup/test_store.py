@@ -26,11 +26,13 @@ def store(request, tmp_path):
 def add(store, tmp_path):
     years = itertools.count(2999, -1)  # The clock runs backwards.
 
-    def add(index, history=PRODUCTION, founded=PRODUCTION, seen=None, token="", hosts="ab"):
+    def add(index, history=PRODUCTION, founded=PRODUCTION, seen=None, token="", hosts="ab", omitted=""):
         seen, year = seen or store.catalog(), next(years)
         write_backup(source := tmp_path / str(year), Snapshot(index, 1, Configuration()), [b"state"])
         new = seen.next_of(history, founded, index, f"{year}0101T000000Z")
-        if store.add(new, open_backup(source), Label(0, None, token, tuple(hosts)), member=1):
+        if store.add(
+            new, open_backup(source), Label(0, None, token, tuple(hosts), omitted=omitted), member=1
+        ):
             store.prune(new, 2, seen)
         return new.name
 
@@ -52,6 +54,14 @@ def test_only_older_backups_and_uploads_of_the_same_history_are_pruned(store, ad
     assert set(store.catalog().names) == {earlier, *foreign, *kept}
     assert (store.catalog().newest().name, store.catalog().conflict()) == (kept[1], "")
     assert [*open_backup(store.path_of(kept[1])).chunks()] == [b"state"]
+
+
+def test_incomplete_backups_do_not_displace_the_last_complete_one(store, add):
+    _, complete = add(1), add(2)
+    incomplete = [add(index, omitted="a counter") for index in range(3, 7)]
+    assert set(store.catalog().names) == {complete, *incomplete[-2:]}
+    again = add(7)
+    assert set(store.catalog().names) == {incomplete[-1], again}
 
 
 def test_an_upload_that_reads_back_wrong_changes_nothing(store, add, monkeypatch):

@@ -1,6 +1,7 @@
 """A class's own snapshot that omits something which commands change never replaces the log."""
 
 import asyncio
+import shutil
 from collections import defaultdict
 from contextlib import closing
 from functools import partial
@@ -228,7 +229,7 @@ def stock_in(backup):
 
 
 @pytest.mark.slow
-async def test_every_kind_of_backup_is_still_written_with_a_warning(fleet, tmp_path, caplog, capsys):
+async def test_every_kind_of_backup_is_marked_and_only_restored_on_request(fleet, tmp_path, caplog, capsys):
     (token := tmp_path / "token").write_text("t" * 32)
     backups = oarlock.Backups(tmp_path / "shelf", every=0.2)
     await fleet.start("a", backups=backups, serve=(url := fleet.url("clients")), admin_token_file=token)
@@ -251,6 +252,19 @@ async def test_every_kind_of_backup_is_still_written_with_a_warning(fleet, tmp_p
 
     await comes_true(is_scheduled, oarlock.OarlockError)
     assert member.status().snapshot.index < member.status().applied_index - 9
+    await until(lambda: member.status().machine.backups.overdue)
+    assert "is an incomplete backup" in member.status().machine.backups.problem
+
+    restore = partial(oarlock.restore, data_dir=tmp_path / "new", name="a", initial_cluster={"a": url})
+    for name in ("direct", "copied", "fetched", max((tmp_path / "shelf").glob("*.backup"))):
+        with pytest.raises(oarlock.UsageError, match=r"incomplete backup.*--accept-loss.*attribute invoices"):
+            restore(tmp_path / name)
+    assert restore(tmp_path / "direct", accept_loss=True)
+
+    await fleet.stop("a")
+    shutil.rmtree(tmp_path / "disks/a")
+    with pytest.raises(oarlock.DataDirError, match="is an incomplete backup"):
+        await fleet.make("a", backups=oarlock.Backups(tmp_path / "shelf", restore=True)).start()
 
 
 @pytest.mark.slow

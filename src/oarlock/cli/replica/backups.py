@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import sys
-import time
 from collections.abc import Callable, Iterable
 from contextlib import redirect_stdout, suppress
 from functools import partial
@@ -23,11 +22,12 @@ from oarlock.cli.runners import interruptible
 from oarlock.errors import OarlockError, StorageError, UsageError
 
 if TYPE_CHECKING:
+    from oarlock.library.backup_file import Describe
     from oarlock.library.remote.client import RemoteAccess
     from oarlock.raft.types import Snapshot
 
-Write = Callable[["Snapshot", Iterable[bytes], str | None], None]
-"""Delivers a state, given its metadata, its data and its build. Every source ends in such a function."""
+Write = Callable[["Snapshot", Iterable[bytes], "Describe"], None]
+"""Delivers a state, given its metadata, its data and its label. Every source ends in such a function."""
 
 _CONNECT_SECONDS = 30.0
 _EXISTING = click.Path(exists=True, file_okay=False, path_type=Path)
@@ -91,20 +91,16 @@ def _is_standard_output(file: str) -> bool:
 
 def _to_stream(stream: BinaryIO, is_plain: bool) -> Write:
     from oarlock.library.backup_file import stream_backup
-    from oarlock.storage.snapshot_file import Label
 
-    def write(snapshot: Snapshot, chunks: Iterable[bytes], build: str | None) -> None:
-        stream_backup(stream.write, snapshot, chunks, Label(int(time.time()), build))
-
-    def write_plain(snapshot: Snapshot, chunks: Iterable[bytes], build: str | None) -> None:
+    def write_plain(snapshot: Snapshot, chunks: Iterable[bytes], describe: Describe) -> None:
         with TemporaryDirectory() as directory:
-            _to_database(path := Path(directory, "copy.db"))(snapshot, chunks, build)
+            _to_database(path := Path(directory, "copy.db"))(snapshot, chunks, describe)
             with path.open("rb") as file:
                 shutil.copyfileobj(file, stream)
 
     if stream.isatty():
         raise UsageError("a terminal would garble the backup: redirect it, and run ssh or kubectl without -t")
-    return write_plain if is_plain else write
+    return write_plain if is_plain else partial(stream_backup, stream.write)
 
 
 def _to_file(file: str, is_plain: bool) -> Write:
@@ -120,13 +116,14 @@ def _to_database(path: Path) -> Write:
     from oarlock.sqlite.plain.exporting import check_unused, export
 
     check_unused(path)
-    return lambda snapshot, chunks, build: export(chunks, path)
+    return lambda snapshot, chunks, describe: export(chunks, path)
 
 
 async def _fetch_backup(write: Write, timeout: float, access: RemoteAccess) -> int:
     import asyncio
 
     from oarlock.decoders import msgpack_decoder
+    from oarlock.library.backup_file import new_label
     from oarlock.library.remote.messages import GetStatus, ReadBackup
     from oarlock.raft.types import Snapshot
 
@@ -136,10 +133,11 @@ async def _fetch_backup(write: Write, timeout: float, access: RemoteAccess) -> i
 
     snapshot = msgpack_decoder(Snapshot).decode(await read(0))
     pieces = (asyncio.run_coroutine_threadsafe(read(piece), access.loop()).result() for piece in count(1))
-    status = json.loads(await access.ask(GetStatus, timeout, repeat=True))
-    build = (status["machine"].get("build") or {}).get("in_force", "")
-    await asyncio.to_thread(write, snapshot, takewhile(bool, pieces), build)
-    for text in status["machine"]["warnings"]:
+    machine = json.loads(await access.ask(GetStatus, timeout, repeat=True))["machine"]
+    build = (machine.get("build") or {}).get("in_force", "")
+    omitted = machine["snapshot_problem"] if machine.get("omits_state") else ""
+    await asyncio.to_thread(write, snapshot, takewhile(bool, pieces), partial(new_label, build, omitted))
+    for text in machine["warnings"]:
         click.echo(f"Warning: {text}", err=True)
     return snapshot.index
 
@@ -167,13 +165,13 @@ def _request_file(data_dir: Path, timeout: float) -> Path | None:
 
 
 def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
-    from oarlock.library.backup_file import read_backup
+    from oarlock.library.backup_file import BackupFile, new_label
     from oarlock.library.member.admin_requests import is_running, response_to
     from oarlock.library.past.past import Past
     from oarlock.library.past.replay import newest_snapshot
 
-    def write_and_warn(snapshot: Snapshot, chunks: Iterable[bytes], build: str | None) -> None:
-        write(snapshot, chunks, build)
+    def write_and_warn(snapshot: Snapshot, chunks: Iterable[bytes], describe: Describe) -> None:
+        write(snapshot, chunks, describe)
         if len(snapshot.configuration.members) > 1:  # The others may have gone on without this one.
             click.echo("Warning: this member is stopped, so other members may have later commands", err=True)
 
@@ -190,9 +188,9 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
         if (index := MemberPast(data_dir, None).back_up_latest(deliver)) is None:
             raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
         return index
-    snapshot, chunks = read_backup(path or newest_snapshot(data_dir))
-    deliver(snapshot, chunks, build)
-    return snapshot.index
+    source = BackupFile.at(path or newest_snapshot(data_dir))
+    deliver(source.snapshot, source.chunks(), partial(new_label, build, source.label.omitted))
+    return source.snapshot.index
 
 
 @command("restore", short_help="Create a member's data directory from a backup.")
@@ -203,6 +201,7 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
 @click.option("--initial-cluster", help="All members, as a=http://host:port,b=…")
 @click.option("--token", help="The cluster token that the program uses. [oarlock]")
 @click.option("--machine", metavar="MODULE:CLASS", help="The SqliteMachine, if FILE is a plain SQLite file.")
+@click.option("--accept-loss", is_flag=True, help="Restore it although it is known to lack data.")
 def _restore(
     file: Path | str,
     data_dir: Path | None,
@@ -211,6 +210,7 @@ def _restore(
     initial_cluster: str | None,
     token: str | None,
     machine: str | None,
+    accept_loss: bool,
 ) -> None:
     """Create DATA_DIR for one member of a new cluster, from the backup FILE, which may be a URL.
 
@@ -237,7 +237,13 @@ def _restore(
     with interruptible():
         instance = instantiate(load_machine(machine)) if machine and is_plain else None
         index = restore(
-            file, data_dir, name=name, initial_cluster=initial_cluster, cluster_token=token, machine=instance
+            file,
+            data_dir,
+            name=name,
+            initial_cluster=initial_cluster,
+            cluster_token=token,
+            machine=instance,
+            accept_loss=accept_loss,
         )
     if len(initial_members(initial_cluster, token)) > 1:
         advice = "Restore the others, then start them all."
@@ -281,6 +287,7 @@ def show_backup(file: Path | str, *, as_json: bool = False) -> bool:
     )
     date, build = (None, None) if label is None else (moment(label.date), label.build)
     token, urls = Site.of_backup(backup.footer)
+    omitted = backup.label.omitted
     if as_json:
         cluster = {
             "history": history,
@@ -288,7 +295,8 @@ def show_backup(file: Path | str, *, as_json: bool = False) -> bool:
             "clusterToken": token or None,
             "urls": sorted(urls),
         }
-        click.echo(json.dumps({"index": index, "totalSize": size, "date": date, "build": build, **cluster}))
+        file_facts = {"index": index, "totalSize": size, "date": date, "build": build}
+        click.echo(json.dumps({**file_facts, **cluster, **({"incomplete": omitted} if omitted else {})}))
         return True
     click.echo(f"{backup.name}: a snapshot, or a backup of a Replica, with {size} bytes up to index {index}")
     click.echo(f"Date: {date or 'not recorded'}")
@@ -296,6 +304,8 @@ def show_backup(file: Path | str, *, as_json: bool = False) -> bool:
     click.echo(f"Build: {'not recorded' if build is None else build or 'none'}")
     click.echo(f"Cluster token: {token or 'not recorded'}")
     click.echo(f"Addresses: {', '.join(sorted(urls)) or 'not recorded'}")
+    if omitted:
+        click.echo(f"Incomplete: {omitted}")
     return True
 
 

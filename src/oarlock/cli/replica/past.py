@@ -23,6 +23,7 @@ import msgspec
 from oarlock.cli.output import table
 from oarlock.cli.replica.backups import Write
 from oarlock.errors import DECODE_ERRORS, CommandFailed, IncompatibleCode, StorageError, UsageError
+from oarlock.library.backup_file import describe_capture
 from oarlock.library.named.client.json_values import to_json
 from oarlock.library.named.state.steps import LoggedStep
 from oarlock.library.named.state.structures import Structures
@@ -173,7 +174,7 @@ class MemberPast:
             raise UsageError(f"cannot write a backup: {_lack_of_snapshots(adapter)}")
         try:
             with closing(rerun.snapshots.snapshot()) as capture:
-                write(rerun.position, capture.chunks(), adapter.extensions.tenure.build)
+                write(rerun.position, capture.chunks(), describe_capture(adapter, capture))
         except CaptureFailed as error:
             raise StorageError(f"cannot write the backup: {error}") from None
         for each in getattr(capture, "omissions", ()):

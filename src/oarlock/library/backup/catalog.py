@@ -3,19 +3,23 @@
 Each backup has a number, one above the highest that its writer has found. A history *succeeds* another if
 both descend from the same bootstrap, and its first backup came after the other's last. Histories without a
 successor are *rivals*, such as production and a copy of it. Only an operator can choose between them.
+
+A cluster only gets its history ID once all its members have met. Until then, a *provisional ID* names its
+backups: the incarnation of one of its initial members. Its later backups succeed those, as after a restore.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
-from itertools import pairwise
+from collections.abc import Collection, Iterable
+from itertools import chain, pairwise
 from typing import NamedTuple
 
 _NAME = re.compile(
     r"(\d{6,20})-(\d{8}T\d{6}Z)-([0-9a-f]{1,16})-i(\d{1,20})-s(\d{1,20})-f([0-9a-f]{8})\.backup", re.ASCII
 )
 _RIVALS_SHOWN = 4
+_FAMILY_BITS = 0xFFFFFFFF
 
 
 class Listed(NamedTuple):
@@ -28,8 +32,7 @@ class Listed(NamedTuple):
     since: int
     """The number of its history's first backup, which may have been pruned."""
     family: int
-    """The lower half of the history ID that the cluster got at its bootstrap. Restores and recoveries
-    pass it on."""
+    """The lower half of the ID that the cluster got at its bootstrap. Restores and recoveries pass it on."""
 
     @property
     def name(self) -> str:
@@ -59,22 +62,23 @@ class Catalog:
         """Return the last backup of all. It is the one to restore, unless there is a `conflict`."""
         return max(self._lasts, default=None)
 
-    def newest_of(self, history: int) -> Listed | None:
-        return max(self._histories.get(history, ()), default=None)
+    def newest_of(self, *histories: int) -> Listed | None:
+        return max((each for each in self._lasts if each.history in histories), default=None)
 
     def ends(self) -> list[Listed]:
         """Return the first and the last backup of each history, the newest first."""
         return sorted({*self._lasts, *(each[0] for each in self._histories.values())}, reverse=True)
 
-    def before(self, backup: Listed) -> list[Listed]:
-        """Return the earlier backups of the same history, the newest first."""
-        return [each for each in reversed(self._histories.get(backup.history, ())) if each < backup]
+    def before(self, backup: Listed, provisional: Collection[int] = ()) -> list[Listed]:
+        """Return the earlier backups of the same history, also under provisional IDs, the newest first."""
+        own = (each for key in {backup.history, *provisional} for each in self._histories.get(key, ()))
+        return sorted((each for each in own if each < backup), reverse=True)
 
     def next_of(self, history: int, bootstrapped: int, log_index: int, date: str) -> Listed:
         """Name a new backup, given its cluster's present history ID and the one from its bootstrap."""
         number, last = max((each.number for each in self._lasts), default=0) + 1, self.newest_of(history)
         return Listed(
-            number, log_index, date, history, last.since if last else number, bootstrapped & 0xFFFFFFFF
+            number, log_index, date, history, last.since if last else number, bootstrapped & _FAMILY_BITS
         )
 
     def may_have_pruned(self, name: str) -> bool:
@@ -85,7 +89,10 @@ class Catalog:
         return bool(present and present[0].number > missing.number)
 
     def has_successor(self, last: Listed) -> bool:
-        return any(each.family == last.family and each.since > last.number for each in self._lasts)
+        # If the family is from a provisional ID, a restored cluster only knows the history ID that followed.
+        families = last.family, last.history & _FAMILY_BITS
+        listed = chain.from_iterable(self._histories.values())
+        return any(each.family in families and each.since > last.number for each in listed)
 
     def overtaken(self, history: int) -> Listed | None:
         """Return a backup that was followed by one of an earlier state, which a single log cannot explain.
@@ -105,11 +112,11 @@ class Catalog:
             return f"has backups of two copies of one cluster, such as {ahead.name} and {rivals[0].name}"
         return ""
 
-    def obsolete(self, new: Listed, keep: int) -> list[Listed]:
+    def obsolete(self, new: Listed, keep: int, provisional: Collection[int] = ()) -> list[Listed]:
         """Return the backups that may be deleted, now that `new` is verified."""
         if self.overtaken(new.history):
             return []
-        older = [each for each in self._histories.get(new.history, ()) if each.number < new.number]
+        older = [each for each in reversed(self.before(new, provisional)) if each.number < new.number]
         # Two members may have written at once, and a state may have been saved twice. Either counts once.
         indexes = {each.number: each.log_index for each in (*older, new)}
         oldest_kept = sorted(set(indexes.values()))[-keep:][0]

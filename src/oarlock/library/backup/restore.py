@@ -8,6 +8,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import cast
 
+from oarlock.errors import UsageError
 from oarlock.host.files import open_binary
 from oarlock.library.backup.store import open_backup
 from oarlock.library.backup_file import BackupFile
@@ -18,6 +19,7 @@ from oarlock.node.restore import TERM, begin_after, create_directory, store_snap
 from oarlock.node.source import write_source
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage import DataDir, RealFiles
+from oarlock.storage.snapshot_file import Label
 
 _SQLITE_MAGIC = b"SQLite format 3\0"
 
@@ -30,6 +32,7 @@ def restore(
     initial_cluster: Mapping[str, str] | str,
     cluster_token: str | None = None,
     machine: StateMachine | None = None,
+    accept_loss: bool = False,
 ) -> int:
     """Create the data directory of one member of a new cluster from a backup or a SQLite file.
 
@@ -45,18 +48,32 @@ def restore(
             path of a plain SQLite file, which is only read.
         data_dir: A new or empty directory.
         machine: For a plain SQLite file, an instance of the `SqliteMachine` that has its tables.
+        accept_loss: Whether to restore a backup that is known to be incomplete.
 
     Returns:
         The index of the last entry that the backup includes.
 
     Raises:
-        UsageError: An argument is invalid, the directory is not empty, or the file does not fit the class.
+        UsageError: An argument is invalid, the directory is not empty, the backup is incomplete, or the file
+            does not fit the class.
         StorageError: The backup is damaged, or the disk is full.
     """
     origin = BootstrapArguments.of(name, cluster_token, initial_cluster or {}, None, None)
     if (database := plain_database(backup)) is not None:
         return _restore_database(database, machine, Path(data_dir), origin)
-    return restore_member(open_backup(backup), Path(data_dir), origin)
+    source = open_backup(backup)
+    if not accept_loss and (refusal := describe_incomplete(source.name, source.label)):
+        raise UsageError(refusal)
+    return restore_member(source, Path(data_dir), origin)
+
+
+def describe_incomplete(name: str, label: Label) -> str:
+    """Return why a backup is only restored on an explicit request, or ""."""
+    return label.omitted and (
+        f"{name} is an incomplete backup, so the restored class could repeat or contradict its earlier "
+        "answers. To restore it anyway, use `oarlock replica restore --accept-loss`, or accept_loss=True. "
+        f"When it was written, {label.omitted}"
+    )
 
 
 def restore_member(
@@ -71,7 +88,8 @@ def restore_member(
             yield chunk
 
     def build(path: Path) -> None:
-        _fill(path, origin, backup.snapshot, digest.hexdigest, chunks())
+        source = backup.snapshot.configuration.history or backup.label.history
+        _fill(path, origin, backup.snapshot, source, digest.hexdigest, chunks())
 
     create_directory(data_dir, build, label="data_dir", beside=beside)
     return backup.snapshot.index
@@ -94,7 +112,7 @@ def _restore_database(database: Path, machine: object, data_dir: Path, origin: B
 
     def build(path: Path) -> None:
         with imported(database, machine, data_dir) as (digest, chunks):
-            _fill(path, origin, saved, lambda: digest, chunks)
+            _fill(path, origin, saved, 0, lambda: digest, chunks)
 
     create_directory(data_dir, build, label="data_dir")
     return saved.index
@@ -104,10 +122,15 @@ def _fill(
     path: Path,
     origin: BootstrapArguments,
     saved: Snapshot,
+    source: int,
     digest: Callable[[], str],
     chunks: Iterator[bytes],
 ) -> None:
-    """Build a data directory. Its IDs depend on the state's `digest`, which is known after the last chunk."""
+    """Build a data directory. Its IDs depend on the state's `digest`, which is known after the last chunk.
+
+    Args:
+        source: The history ID of the cluster that had this state, or 0.
+    """
     bootstrap = cast(Bootstrap, origin.bootstrap)  # never None without `join`
     snapshot = Snapshot(saved.index, TERM, bootstrap.configuration, saved.index, saved.time)
     files, incoming = RealFiles(), path / "incoming"
@@ -122,6 +145,6 @@ def _fill(
             files.rename(incoming / name, directory.snapshots_dir / name)
         files.sync_dir(directory.snapshots_dir)
         begin_after(directory, snapshot, *ids)
-        write_source(files, path, ids[0], saved.configuration.history)
+        write_source(files, path, ids[0], source)
     finally:
         directory.close(clean=True)

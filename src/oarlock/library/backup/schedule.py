@@ -22,6 +22,7 @@ from oarlock.errors import Busy, StorageError
 from oarlock.host.clock import monotonic
 from oarlock.library.backup.catalog import Catalog, Listed
 from oarlock.library.backup.places import StoreFailure
+from oarlock.library.backup.restore import describe_incomplete
 from oarlock.library.backup.settings import Backups
 from oarlock.library.backup.sharing import Sharing
 from oarlock.library.backup.sites import Site
@@ -55,6 +56,8 @@ FAILURE_SECONDS = 10.0
 _RETRY_SECONDS, _RETRY_SECONDS_MAX = 5.0, 600.0
 GRACE_SECONDS_MIN, _GRACE_SECONDS_MAX = 10.0, 3600.0
 """A backup may take one period, within these limits, before it is overdue."""
+_HISTORY_SECONDS = 5.0
+"""How long a backup waits for the history ID, which a cluster usually gets in a moment."""
 _SKEW_SECONDS = 60.0
 _DATE = "%Y%m%dT%H%M%SZ"
 
@@ -187,9 +190,7 @@ class BackupSchedule:
         runtime, every, pause = self._runtime, self._settings.every, 0.0
         tried_at = -math.inf
         while not (runtime.failed.done() or runtime.removed.done()):
-            is_bootstrapping = (
-                not logged_id(runtime.raft) and self._catalog.newest() and not self._is_stranger
-            )
+            is_bootstrapping = not self._history() and self._catalog.newest() and not self._is_stranger
             has_news = is_bootstrapping or self._sharing.has_news(self._catalog)
             seconds = pause or (_NEWS_SECONDS if has_news else LOOK_SECONDS)
             if (self._has_turn() and not pause) or monotonic() >= tried_at + min(every, seconds):
@@ -238,13 +239,25 @@ class BackupSchedule:
             return False
         # A snapshot that the majority's code cannot read would hinder a rollback.
         is_canary = machine.adapter.backend.provisional
-        if (is_canary or not (runtime.leader_id and logged_id(runtime.raft))) and not self._overdue():
+        if (is_canary or not runtime.leader_id) and not self._overdue():
             return False
         members = [runtime.node_id, *filter(runtime.is_connected, runtime.others)]
         members.sort(key=lambda each: (each == runtime.leader_id, each))  # The leader has the most to do.
         turn = _TURN_TICKS * self._tick
-        free_since = max(self._due_since, self._heard_at + turn)
+        delay = 0.0 if logged_id(runtime.raft) or self._newest else _HISTORY_SECONDS
+        free_since = max(self._due_since + delay, self._heard_at + turn)
         return monotonic() >= free_since + members.index(runtime.node_id) * turn
+
+    def _history(self) -> int:
+        """Return the ID that names this cluster's backups, which may be provisional; 0 if there is none."""
+        runtime = self._runtime
+        configuration, provisional = runtime.raft.committed_configuration, runtime.incarnations()
+        if configuration.history or runtime.node_id not in configuration.ids:
+            return logged_id(runtime.raft)
+        if last := self._catalog.newest_of(*provisional):
+            return last.history
+        # Without a leader, members that have never met could each choose another one.
+        return provisional[0] if provisional and runtime.leader_id else 0
 
     async def _look(self) -> None:
         """Find out which backup this cluster has."""
@@ -261,18 +274,21 @@ class BackupSchedule:
 
     async def _examine(self, catalog: Catalog, reports: dict[NodeId, str]) -> None:
         store, self._catalog = self._store, catalog
-        newest = catalog.newest_of(logged_id(self._runtime.raft))
+        newest = catalog.newest_of(self._history())
         if newest is not None:
             send(self._runtime, Found(newest.name, self._origin.may_found), self._runtime.others)
         self._sharing.compare(reports, catalog, monotonic())
-        self._is_stranger = newest is None and catalog.newest() is not None and self._was_bootstrapped_empty()
+        has_own = newest or catalog.newest_of(*self._runtime.incarnations())
+        self._is_stranger = not has_own and catalog.newest() is not None and self._was_bootstrapped_empty()
+        footer = await store.call(store.footer_of, newest) if newest else None
         mistake = self._describe_unshared() or self._describe_lack_of_initial_members()
+        if newest and footer and footer.label:
+            mistake = mistake or describe_incomplete(store.path_of(newest.name), footer.label)
         self._note_misplaced(await self._find_conflict(newest), mistake)
-        if newest is None or await self._is_misleading(newest):
+        if newest is None or footer is None or await self._is_misleading(newest):
             self._adopt(None, None)
         else:
-            content = await store.call(store.content_of, newest)
-            self._adopt(newest if content else None, content)
+            self._adopt(newest, footer.stored)
         self._looked_at = monotonic()
 
     def _was_bootstrapped_empty(self) -> bool:
@@ -281,7 +297,7 @@ class BackupSchedule:
             return False
         # A member that has only lost its disk bootstraps, too, until its cluster replaces it.
         is_waiting = status.state == State.BOOTSTRAPPING and monotonic() > self._began + FAILURE_SECONDS
-        return is_waiting or bool(logged_id(self._runtime.raft))
+        return is_waiting or bool(self._history())
 
     async def _find_conflict(self, newest: Listed | None) -> str:
         """Return why this member would refuse the newest backup, had all members lost their data."""
@@ -354,8 +370,8 @@ class BackupSchedule:
         self._is_writing = True
         send(self._runtime, Writing(), self._runtime.others)
         try:
-            if not (history := logged_id(self._runtime.raft)):
-                raise Busy(self._describe_lack_of_history())
+            if not (history := self._history()):
+                raise Busy("no backup is written until a majority of the members has formed the cluster")
             # A survivor has the only copy of the last writes. But once its cluster has been restored or
             # recovered, it is a leftover, whose backup would only cause a conflict.
             is_survivor = self._newest is not None or self._catalog.newest() is None
@@ -366,20 +382,9 @@ class BackupSchedule:
                 self._covered = source.snapshot.index  # Loading a snapshot has looked like a change.
                 self._note_if_due()
             else:
-                await self._upload(source, history, counterpart)
+                await self._upload(source, logged_id(self._runtime.raft) or history, counterpart)
         finally:
             self._is_writing = False
-
-    def _describe_lack_of_history(self) -> str:
-        """A backup is named after its history, or pruning and restores could not tell two clusters apart."""
-        runtime = self._runtime
-        text = (
-            "no backup is written until the cluster has a history ID, for which all members have to run once"
-        )
-        absent = [each for each in runtime.others if not runtime.is_connected(each)]
-        names = sorted(each.label for each in runtime.configuration.members if each.id in absent)
-        advice = "Start the missing members (restored from the same file, if this one was), or replace them"
-        return f"{text}. {advice}: {', '.join(names)}" if names else text
 
     async def _counterpart(self) -> list[tuple[int, int, int]]:
         """Return this log's entry at the newest backup's last landmark. Forks can have equal terms."""
@@ -394,17 +399,30 @@ class BackupSchedule:
     ) -> None:
         store, extensions, began = self._store, self._machine.adapter.extensions, monotonic()
         origin, landmarks = self._origin, (*counterpart, *self._runtime.landmarks())
-        label = Label(int(time.time()), extensions.tenure.build, origin.known_token, origin.join, landmarks)
+        provisional = self._runtime.incarnations()
+        label = Label(
+            int(time.time()),
+            extensions.tenure.build,
+            origin.known_token,
+            origin.join,
+            landmarks,
+            history if history in provisional else 0,
+            source.label.omitted,
+        )
         date = f"{datetime.fromtimestamp(label.date, UTC):{_DATE}}"
-        new = self._catalog.next_of(history, extensions.epoch.origin or history, source.snapshot.index, date)
+        first = self._catalog.newest_of(*provisional)
+        family = extensions.epoch.origin or (first.history if first else history)
+        new = self._catalog.next_of(history, family, source.snapshot.index, date)
         if not await store.call(store.add, new, source, label, self._runtime.node_id):
             return
         _log.info("wrote the backup %s", store.path_of(new.name))
         send(self._runtime, Found(new.name, origin.may_found), self._runtime.others)
         self._newest, self._content, self._due_since = new, source.footer.stored, None
         self._covered, self._written_at = new.log_index, began
+        if incomplete := describe_incomplete(store.path_of(new.name), label):
+            self._note_misplaced(self._conflict, self._mistake or incomplete)
         try:
-            await store.call(store.prune, new, self._settings.keep, self._catalog)
+            await store.call(store.prune, new, self._settings.keep, self._catalog, provisional)
             self._unpruned = ""
         except StorageError as error:
             _log.warning("%s", error)

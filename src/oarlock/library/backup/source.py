@@ -16,7 +16,7 @@ from oarlock.host.clock import monotonic
 from oarlock.host.timeouts import wait_for
 from oarlock.library.backup.catalog import Catalog, Listed
 from oarlock.library.backup.places import StoreFailure
-from oarlock.library.backup.restore import restore_member
+from oarlock.library.backup.restore import describe_incomplete, restore_member
 from oarlock.library.backup.settings import Backups
 from oarlock.library.backup.sites import Site
 from oarlock.library.backup.store import BackupStore
@@ -120,8 +120,12 @@ class StoreSource:
                 f"lost, set restore=True on all members, or {_BY_HAND}. For a new, empty cluster, "
                 "choose another location"
             )
-        saved = store.content_of(newest) if self._has_file else None
-        if saved and (gone := removed_member(self._origin.members, saved.snapshot.configuration)):
+        if (footer := store.footer_of(newest)) is None:
+            return ""  # The restore reports the damage.
+        if footer.label and (incomplete := describe_incomplete(path, footer.label)):
+            return incomplete
+        saved = footer.stored.snapshot.configuration
+        if self._has_file and (gone := removed_member(self._origin.members, saved)):
             return (
                 f"its file names {gone.name} at {gone.peer_urls[0]}, which is no member in {path}: if it was "
                 "removed, the restore would let it in again. Name the current hosts in "

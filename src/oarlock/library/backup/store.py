@@ -6,7 +6,7 @@ import asyncio
 import re
 import secrets
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -127,15 +127,14 @@ class BackupStore:
         return BackupFile(self.path_of(name), lambda: cast(File, _Reader(self._thread, name)))
 
     def content_of(self, listed: Listed) -> StoredSnapshot | None:
-        """Return the metadata of a backup, or None if its end is missing or damaged."""
-        return footer.stored if (footer := self._footer_of(listed)) else None
+        return footer.stored if (footer := self.footer_of(listed)) else None
 
     def site_of(self, listed: Listed) -> Site:
         """Return where a backup was written. The site of a damaged one differs from no other."""
-        return Site.of_backup(footer) if (footer := self._footer_of(listed)) else Site("", frozenset())
+        return Site.of_backup(footer) if (footer := self.footer_of(listed)) else Site("", frozenset())
 
     def landmarks_of(self, listed: Listed) -> list[Landmark]:
-        return _landmarks_in(footer) if (footer := self._footer_of(listed)) else []
+        return _landmarks_in(footer) if (footer := self.footer_of(listed)) else []
 
     def conflict(self, catalog: Catalog, own: Site) -> str:
         """Return why members at a site could not tell which backup to restore, or ""."""
@@ -156,7 +155,8 @@ class BackupStore:
                 return each
         return None
 
-    def _footer_of(self, listed: Listed) -> Footer | None:
+    def footer_of(self, listed: Listed) -> Footer | None:
+        """Return the footer of a backup, or None if its end is missing or damaged."""
         try:
             return self.open(listed.name).footer
         except StoreFailure:
@@ -174,7 +174,9 @@ class BackupStore:
             self._unverified = temporary
             self.open(temporary).verify()
             self._unverified = ""
-            last = self.catalog().newest_of(new.history)
+            # The same cluster may have been faster under another ID, which must not become a rival.
+            catalog, may_change_id = self.catalog(), label.history or new.since == new.number
+            last = catalog.newest() if may_change_id else catalog.newest_of(new.history)
             if last is not None and last.number >= new.number:
                 return False
             # S3 copies the whole file in this step.
@@ -195,17 +197,24 @@ class BackupStore:
             if self._unverified in uploads:
                 _Reader(self._thread, self._unverified).read(0, 1)
 
-    def prune(self, new: Listed, keep: int, before: Catalog) -> None:
-        """Delete what a verified backup has made obsolete, including the uploads that began before it."""
+    def prune(self, new: Listed, keep: int, before: Catalog, provisional: Collection[int] = ()) -> None:
+        """Delete what a verified backup has made obsolete, including the uploads that began before it.
+
+        Args:
+            provisional: The IDs that may have named this cluster's backups before it had a history ID.
+        """
         catalog = self.catalog()
+        earlier = catalog.before(new, provisional)
         try:
-            self._footers, fork = self._ancestors_of(new, catalog)
+            self._footers, fork = self._ancestors_of(new, earlier)
         except StoreFailure:
             names = self.catalog().names
-            if all(each.name in names for each in catalog.before(new)):
+            if all(each.name in names for each in earlier):
                 raise
             return  # Another member is pruning, and the next backup deletes what it leaves.
-        self._remove(each.name for each in catalog.obsolete(new, keep) if each in self._footers)
+        spared = self._last_complete(new)
+        obsolete = catalog.obsolete(new, keep, provisional)
+        self._remove(each.name for each in obsolete if each in self._footers and each != spared)
         self._remove(_unfinished(before, new.history))
         if fork is not None:
             raise StorageError(
@@ -214,17 +223,24 @@ class BackupStore:
                 "Restore it, or move all of them away"
             )
 
+    def _last_complete(self, new: Listed) -> Listed | None:
+        """Return the newest complete ancestor if `new` is incomplete, which cannot stand in for it."""
+        if not _is_incomplete(self.footer_of(new)):
+            return None
+        complete = (each for each, footer in self._footers.items() if footer and not _is_incomplete(footer))
+        return max(complete, default=None)
+
     def _ancestors_of(
-        self, new: Listed, catalog: Catalog
+        self, new: Listed, earlier: Iterable[Listed]
     ) -> tuple[dict[Listed, Footer | None], Listed | None]:
         """Return the backups that lead up to `new`, and the one before them if the log has forked from it."""
         ancestors: dict[Listed, Footer | None] = {}
-        if (later := self._footer_of(new)) is None:
+        if (later := self.footer_of(new)) is None:
             return ancestors, None
         successor = new
-        for each in catalog.before(new):
+        for each in earlier:
             # A damaged backup is passed over, so that it hides neither a move nor a fork.
-            if (footer := self._footers.get(each) or self._footer_of(each)) is not None:
+            if (footer := self._footers.get(each) or self.footer_of(each)) is not None:
                 if has_forked(_landmarks_in(footer), _landmarks_in(later)):
                     ancestors.pop(successor, None)  # It may have the only evidence of the fork.
                     return ancestors, each
@@ -265,13 +281,17 @@ def _upload(thread: StoreThread, name: str, source: BackupFile, label: Label, pl
             thread.note_progress()
             append(data)
 
-        stream_backup(write, source.snapshot, source.chunks(), label)
+        stream_backup(write, source.snapshot, source.chunks(), lambda: label)
         thread.note_progress()
 
 
 def _remove(name: str, place: Place) -> None:
     with suppress(FileNotFoundError):
         place.remove(name)
+
+
+def _is_incomplete(footer: Footer | None) -> bool:
+    return bool(footer and footer.label and footer.label.omitted)
 
 
 def _landmarks_in(footer: Footer) -> list[Landmark]:

@@ -238,6 +238,7 @@ class Safeguards:
             manual=self._rollout.manual,
             halted=str(self._runtime.halted) if self._runtime.is_faulty else "",
             snapshot_problem=self._machine.snapshot_problem,
+            omits_state=self._machine.omits_state,
             quarantined=self._quarantined,
             warnings=(*self._machine.findings(), *filter(None, problems)),
             level=machine.extensions.level,
