@@ -146,7 +146,10 @@ def test_a_key_that_etcd_ignores_gets_a_warning_and_changes_nothing(
 
 
 def test_security_keys_that_etcd_obeys_are_not_among_the_ignored(tmp_path: Path) -> None:
-    text = "Client-Transport-Security: {Client-Cert-Auth: true, allowed-cn: [ann, bob]}"
+    text = (
+        "listen-client-urls: https://h:1\n"
+        "Client-Transport-Security: {Auto-TLS: true, Client-Cert-Auth: true, allowed-cn: [ann, bob]}"
+    )
     settings = load(tmp_path / "etcd.yml", text)
     assert (settings.client_tls.client_cert_auth, settings.client_tls.allowed_cn) == (True, "ann,bob")
     assert not settings.ignored_keys

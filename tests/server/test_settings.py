@@ -212,7 +212,7 @@ def test_the_file_is_read_in_any_marked_encoding(tmp_path: Path, encoding: str) 
     settings = load("--config-file", str(file))
     assert (settings.name, settings.election_timeout) == ("jörg", 0.7)
     file.write_bytes('name = "jörg"'.encode("latin-1"))
-    with pytest.raises(UsageError, match=r"--config-file .*o.toml: not UTF-8 text: save"):
+    with pytest.raises(UsageError, match=r"--config-file .*o.toml: line 1 is not UTF-8 text: save"):
         load("--config-file", str(file))
 
 
@@ -245,6 +245,16 @@ def test_certificates_are_read_for_clients_and_for_members() -> None:
     peer_tls = Certificates(trusted_ca_file="p.pem", client_cert_auth=True, allowed_cn="member")
     assert (settings.peer_tls, settings.peer_auto_tls, settings.auto_tls) == (peer_tls, True, False)
     assert settings.warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("prefix", "listen"), [("", "--listen-client-urls"), ("peer-", "--listen-peer-urls")]
+)
+def test_a_demand_for_certificates_needs_an_address_with_tls(prefix: str, listen: str) -> None:
+    flags = f"--{prefix}auto-tls", f"--{prefix}client-cert-auth"
+    with pytest.raises(UsageError, match=f"^--{prefix}client-cert-auth would have no effect.*{listen}"):
+        load(*flags, listen, "http://h:1,http://h:2")
+    assert len(load(*flags, listen, "http://h:1,https://h:2").warnings) == 1
 
 
 def test_an_address_without_tls_gives_a_warning_if_there_are_certificates() -> None:

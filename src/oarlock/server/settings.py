@@ -337,6 +337,11 @@ def _check_certificates(prefix: str, given: Certificates, auto: bool, listen: Se
         raise UsageError(f"--{prefix}cert-file and --{prefix}key-file go together: give both")
     if given.max_version and given.max_version < given.min_version:
         raise UsageError(f"--tls-max-version {given.max_version} is less than --tls-min-version")
+    if given.client_cert_auth and not any(address.tls for address in listen):
+        raise UsageError(
+            f"--{prefix}client-cert-auth would have no effect, because no address uses TLS: put an https "
+            f"address into --listen-{prefix or 'client-'}urls, or leave the flag out to let anyone connect"
+        )
     warnings = []
     if given.cert_file and auto:
         warnings.append(f"--{prefix}auto-tls has no effect with --{prefix}cert-file")
