@@ -30,10 +30,17 @@ def test_a_text_is_the_same_however_it_was_saved(tmp_path, data):
 
 
 @pytest.mark.parametrize(
-    "data", [TEXT.encode("latin-1"), codecs.BOM_UTF16_LE + b"odd", bytes(64), b"text" + bytes(64)]
+    ("data", "cause"),
+    [
+        *((f"a{end}b{end}é{end}".encode("latin-1"), "line 3 is not UTF-8") for end in ("\n", "\r\n", "\r")),
+        (codecs.BOM_UTF8 + b"a\n\xe9\n", "line 2 is not UTF-8"),
+        ("a\nb".encode("utf-16") + b"o", "line 2 is not UTF-16-LE"),
+        (bytes(64), "not UTF-8"),
+        (b"text" + bytes(64), "not UTF-8"),
+    ],
 )
-def test_data_that_is_not_text_is_refused(data):
-    with pytest.raises(UsageError, match="input: not UTF-8 text: save it as UTF-8"):
+def test_data_that_is_not_text_is_refused(data, cause):
+    with pytest.raises(UsageError, match=f"input: {cause} text: save .* as UTF-8"):
         decode_text(data, "input")
 
 

@@ -54,13 +54,24 @@ def decode_text(data: bytes, name: str) -> str:
     """
     try:
         text = io.TextIOWrapper(io.BytesIO(data), json.detect_encoding(data)).read()
-    except UnicodeDecodeError:
-        raise not_text(name) from None
+    except UnicodeDecodeError as error:
+        raise undecodable(name, error) from None
     if "\0" in text:  # Otherwise a file that a crash has filled with zeros would hold a valid token.
         raise not_text(name)
     return text
 
 
+def undecodable(name: str, error: UnicodeDecodeError, lines_before: int = 0) -> UsageError:
+    """Return the error that names the line at which a decoder has failed.
+
+    Args:
+        lines_before: how many lines precede the data that the decoder was given.
+    """
+    readable = io.StringIO(error.object[: error.start].decode(error.encoding, "replace"), newline=None)
+    line = lines_before + readable.read().count("\n") + 1
+    return UsageError(f"{name}: line {line} is not {error.encoding.upper()} text: save the file as UTF-8")
+
+
 def not_text(name: str) -> UsageError:
-    """Return the error for input that cannot be decoded."""
+    """Return the error for input with a NUL character."""
     return UsageError(f"{name}: not UTF-8 text: save it as UTF-8")

@@ -44,14 +44,20 @@ def test_a_history_is_read_in_any_marked_encoding(oarlock: Oarlock, history: Pat
 
 
 @pytest.mark.parametrize(
-    "data", [HEADER.encode("utf-16") + b"\0", (HEADER + WRITE.replace("k", "é")).encode("latin-1")]
+    ("data", "cause"),
+    [
+        (HEADER.encode("utf-16") + b"\0", "line 2 is not UTF-16-LE"),
+        ((HEADER + WRITE.replace("k", "é")).encode("latin-1"), "line 2 is not UTF-8"),
+        ((HEADER + "\n" * 100_000 + "é").encode("latin-1"), "line 100002 is not UTF-8"),
+    ],
+    ids=["cut short", "latin-1", "after many reads"],
 )
-def test_a_wrong_encoding_is_reported(oarlock: Oarlock, history: Path, data: bytes) -> None:
+def test_a_wrong_encoding_is_reported(oarlock: Oarlock, history: Path, data: bytes, cause: str) -> None:
     history.write_bytes(data)
     assert oarlock("check", str(history)) == (
         2,
         "",
-        f"oarlock: {history}: not UTF-8 text: save it as UTF-8\n",
+        f"oarlock: {history}: {cause} text: save the file as UTF-8\n",
     )
 
 

@@ -23,7 +23,7 @@ from oarlock.cli.options import duration_option, json_option
 from oarlock.cli.streams import status_line
 from oarlock.errors import UsageError
 from oarlock.host.escaping import one_line
-from oarlock.host.text_files import not_text
+from oarlock.host.text_files import undecodable
 from oarlock.ready.wording import json_text
 
 if TYPE_CHECKING:
@@ -96,21 +96,28 @@ def _read(path: Path) -> History:
     from oarlock.linearizability import HistoryError, parse_history
 
     try:
-        with file_errors(path), click.open_file(str(path), "rb") as file, closing(_lines(file)) as lines:
+        with (
+            file_errors(path),
+            click.open_file(str(path), "rb") as file,
+            closing(_lines(file, path)) as lines,
+        ):
             return parse_history(lines)
     except HistoryError as error:
         raise UsageError(f"{path}: {error}") from None
-    except UnicodeDecodeError:
-        raise not_text(str(path)) from None
 
 
-def _lines(file: Any) -> Generator[str]:
+def _lines(file: Any, path: Path) -> Generator[str]:
     """Yield the lines of a history file, limiting each read to the parser's maximum line length."""
     from oarlock.linearizability.history import LINE_BYTES_MAX
 
     text = io.TextIOWrapper(file, json.detect_encoding(file.peek(4)))
+    count = 0
     try:
-        yield from iter(lambda: text.readline(LINE_BYTES_MAX + 2), "")
+        while line := text.readline(LINE_BYTES_MAX + 2):
+            count += 1
+            yield line
+    except UnicodeDecodeError as error:
+        raise undecodable(str(path), error, count) from None
     finally:
         text.detach()
 
