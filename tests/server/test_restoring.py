@@ -14,6 +14,7 @@ from oarlock.client import Client
 from oarlock.errors import DataDirError, StorageError, UsageError
 from oarlock.node.restore import UNFINISHED
 from oarlock.server.kv import Store
+from oarlock.server.kv.bbolt import write_database
 from oarlock.server.processes import OARLOCK, ProcessCluster
 from oarlock.server.restore import restore
 from oarlock.server.server import Server
@@ -84,6 +85,16 @@ def test_a_damaged_snapshot_leaves_nothing_behind(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="damaged"):
         restore(file, settings)
     assert {path.name for path in tmp_path.iterdir()} == {"store", "saved"}
+
+
+def test_a_snapshot_of_etcd_without_its_checksum_is_only_restored_on_request(tmp_path: Path) -> None:
+    with (file := tmp_path / "db").open("w+b") as opened:
+        write_database(opened, [(b"key", [])])
+    settings = load_settings([f"--data-dir={tmp_path / 'new'}"], {})
+    with pytest.raises(StorageError, match=r"has no checksum.*--skip-hash-check"):
+        restore(file, settings)
+    assert not (tmp_path / "new").exists()
+    assert restore(file, settings, verify=False).revision == 1
 
 
 def volume(path: Path) -> Path:

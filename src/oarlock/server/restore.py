@@ -15,7 +15,7 @@ from oarlock.node.restore import TERM, begin_with, create_directory
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.server import api
 from oarlock.server.identity import initial_configuration
-from oarlock.server.kv.file.from_backup import create_store, fingerprint
+from oarlock.server.kv.file.from_backup import check_verifiable, create_store, fingerprint
 from oarlock.server.settings import Settings
 from oarlock.storage import DataDir
 
@@ -36,7 +36,7 @@ def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool =
     Args:
         skipped: the amount by which to bump the revision. Bumping the revision also compacts all earlier
             revisions.
-        verify: whether to check the digest of an etcd snapshot.
+        verify: whether an etcd snapshot must have a correct digest.
 
     Raises:
         UsageError: `settings` are for joining a cluster, or the data directory is not empty.
@@ -50,6 +50,8 @@ def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool =
     member_id = next(member.id for member in configuration.members if member.name == settings.name)
 
     def build(path: Path) -> RestoredMember:
+        if verify:
+            check_verifiable(saved)
         token = settings.initial_cluster_token
         return build_member(path, saved, fingerprint(saved), configuration, member_id, token, skipped, verify)
 

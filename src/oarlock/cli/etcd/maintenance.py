@@ -177,7 +177,7 @@ def save_command(file: str, **options: Any) -> None:
 @click.option(
     "--skip-hash-check",
     is_flag=True,
-    help="Accept an etcd snapshot with a bad checksum. Not needed if the file has no checksum.",
+    help="Accept an etcd snapshot whose checksum is wrong or missing.",
 )
 @click.option(
     "--initial-memory-map-size", expose_value=False, help="Ignored: the map is sized automatically."

@@ -67,6 +67,17 @@ def create_store(backup: Path, directory: Path, *, verify: bool = True) -> Store
     return store
 
 
+def check_verifiable(backup: Path) -> None:
+    """Raise `StorageError` for an etcd snapshot without its digest. An etcd member's own file has none."""
+    with backup.open("rb") as file:
+        is_etcd = Database.recognizes(file.read(PIECE_BYTES))
+    if is_etcd and backup.stat().st_size % _SECTOR_BYTES == 0 and not _is_of_member(backup):
+        raise StorageError(
+            f"{backup}: this snapshot has no checksum, so it may be cut short or damaged. Take it again with "
+            "`etcdctl snapshot save`, or restore it unchecked with --skip-hash-check"
+        )
+
+
 def fingerprint(backup: Path) -> int:
     """Return a fingerprint of a backup, derived from its digest."""
     with backup.open("rb") as file:
@@ -147,16 +158,19 @@ def _verify(backup: Path) -> None:
         ) from None
 
 
+def _is_of_member(path: Path) -> bool:
+    """Return whether a database is in the data directory of an etcd member."""
+    directory = path.absolute().parent.parent
+    return directory.name == "member" or any(directory.glob("wal/*.wal"))
+
+
 def _check_log(path: Path, database: Database) -> None:
     """Raise `StorageError` if an etcd member's WAL has writes that its database lacks."""
-    directory = path.absolute().parent.parent
-    log = directory / "wal"
+    if not _is_of_member(path):
+        _log.warning("%s: has no checksum, so damage may go unnoticed. A complete snapshot has one", path)
+        return
+    log = path.absolute().parent.parent / "wal"
     if not any(log.glob("*.wal")):
-        if directory.name != "member":
-            _log.warning(
-                "%s: has no checksum, so damage may go unnoticed. A complete snapshot has a checksum", path
-            )
-            return
         raise StorageError(
             f"{path}: the log of this etcd member is not in {log}, so the last writes may be missing. "
             "Link the directory that etcd's --wal-dir names to that place, or take a snapshot with "
@@ -168,7 +182,7 @@ def _check_log(path: Path, database: Database) -> None:
     except StorageError as error:
         raise StorageError(
             f"{error}, so {path} may lack acknowledged writes. Use another member, or a snapshot. To accept "
-            "the risk, copy the database to another directory, and use the copy"
+            "the risk, copy the database to another directory, and restore the copy with --skip-hash-check"
         ) from None
     if missing:
         raise StorageError(
