@@ -137,6 +137,16 @@ groups:
         annotations:
           summary: "The command {{ $labels.command }} has run for {{ $value | humanizeDuration }}, and other commands have to wait"
           description: "The log of {{ $labels.instance }} has its stack."
+  # Replicas whose class has timers. Only the member that fires them reports a delay.
+  - name: oarlock-timers
+    rules:
+      - alert: OarlockTimerLate
+        expr: max by (job, timer) (oarlock_timer_late_seconds{job="oarlock"}) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The timer {{ $labels.timer }} is late by {{ $value | humanizeDuration }}"
+          description: "It fails, is slow, or leaves its deadline due. `oarlock doctor` and the leader's log have its error."
   # Replicas and ready members with scheduled backups.
   - name: oarlock-backups
     rules:

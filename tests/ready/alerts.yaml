@@ -74,3 +74,18 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="OarlockSnapshotsFail"}', value: 1}
+  - interval: 1m
+    input_series:
+      # The first deadline of `report` is long past, but is met. `invoice` fails, also after a failover.
+      - {series: 'oarlock_timer_late_seconds{job="oarlock",instance="a",timer="report"}', values: 9000000 0x20}
+      - {series: 'oarlock_timer_late_seconds{job="oarlock",instance="a",timer="invoice"}', values: 0+60x4 0x15}
+      - {series: 'oarlock_timer_late_seconds{job="oarlock",instance="b",timer="invoice"}', values: 0x4 300+60x15}
+    alert_rule_test:
+      - {alertname: OarlockTimerLate, eval_time: 6m, exp_alerts: []}
+      - alertname: OarlockTimerLate
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {job: oarlock, severity: warning, timer: invoice}
+            exp_annotations:
+              summary: The timer invoice is late by 8m 0s
+              description: "It fails, is slow, or leaves its deadline due. `oarlock doctor` and the leader's log have its error."

@@ -24,6 +24,9 @@ from oarlock.runtime.status import PeerReport, Status
 
 gauge, counter = GaugeMetricFamily, CounterMetricFamily
 
+FAILURES = ("failed", "refused", "timeout", "unknown", "cancelled")
+"""The outcomes of a call besides "ok": see `oarlock.library.outcomes`."""
+
 
 class MemberCollector(Collector):
     """A `prometheus_client` collector for a member's metrics.
@@ -68,7 +71,7 @@ def member_metrics(status: Status) -> Iterator[Metric]:
     yield from _peers(status)
     yield from _machine(status)
     if status.machine is not None:
-        yield from _calls(measured.calls)
+        yield from _calls(measured.methods, measured.calls)
     problem = status.snapshot.problem or (status.machine and status.machine.snapshot_problem)
     yield gauge("oarlock_snapshot_failing", "Whether the last snapshot failed.", bool(problem))
     yield histogram_family(
@@ -116,19 +119,27 @@ def _machine(status: Status) -> Iterator[Metric]:
     if machine.long_command:
         running.add_metric([machine.long_command], machine.long_command_seconds)
     yield running
+    text = "How long a timer has been due, or its query has failed, if this member fires it."
+    late = gauge("oarlock_timer_late_seconds", text, labels=["timer"])
+    for name, seconds in machine.timers.items():
+        late.add_metric([name], seconds)
+    yield late
+    if machine.database_bytes is not None:
+        yield gauge("oarlock_database_bytes", "Size of the SQLite database.", machine.database_bytes)
     yield gauge("oarlock_machine_halted", "Whether this member is halted.", bool(machine.halted))
     yield gauge(
         "oarlock_machine_quarantined_states", "Diverged states in quarantine.", len(machine.quarantined)
     )
 
 
-def _calls(calls: Mapping[str, MethodCalls]) -> Iterator[Metric]:
-    """Yield the metrics of each command and query that has been called."""
+def _calls(methods: Mapping[str, str], calls: Mapping[str, MethodCalls]) -> Iterator[Metric]:
+    """Yield the counters of each command and query, and the durations of those that have been called."""
     labels = ["kind", "method"]
     total = counter("oarlock_calls", "Calls that have ended, by outcome.", labels=[*labels, "outcome"])
-    for name, each in calls.items():
+    for name, each in ({name: MethodCalls(kind) for name, kind in methods.items()} | dict(calls)).items():
         # Prometheus only sees that a counter has risen if it knows the value from before.
-        counts = {"ok": sum(each.durations.counts) - sum(each.failures.values()), "failed": 0} | each.failures
+        counts = dict.fromkeys(FAILURES, 0) | each.failures
+        counts["ok"] = sum(each.durations.counts) - sum(each.failures.values())
         for outcome, count in counts.items():
             total.add_metric([each.kind, name, outcome], count)
     yield total

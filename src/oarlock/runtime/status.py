@@ -184,6 +184,8 @@ class Measurements(msgspec.Struct, frozen=True, kw_only=True):
     """The latest of these pauses, oldest first."""
     calls: dict[str, MethodCalls] = {}
     """The calls that this member's callers have made, by the name of each method that has had any."""
+    methods: dict[str, str] = {}
+    """The kind of each method of the class, "command" or "query", whether or not it has been called."""
 
 
 class AlarmStatus(msgspec.Struct, frozen=True):
@@ -293,6 +295,10 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     long_command: str = ""
     """A command on SQLite that has run on this member for 30 seconds or more, and is still running."""
     long_command_seconds: float = 0.0
+    timers: dict[str, float] = {}
+    """By how many seconds each timer is late. It is 0 unless this member fires the timer."""
+    database_bytes: int | None = None
+    """The size of the database of a class on SQLite, including its free pages."""
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -561,6 +567,7 @@ def member_status(
             calls={
                 name: each.copy() for name, each in observations.calls.items() if any(each.durations.counts)
             },
+            methods={name: each.kind for name, each in observations.calls.items()},
             recent_pauses=tuple(
                 Pause(cause, seconds, now - ended) for cause, seconds, ended in observations.recent_pauses
             ),

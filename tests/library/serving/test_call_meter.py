@@ -50,6 +50,20 @@ async def test_each_call_is_counted_once_with_its_outcome(kind: Any) -> None:
         assert 0 < samples(replica, f"{durations}_sum")["command place"] < 19 * PATIENCE
 
 
+async def test_every_outcome_of_every_method_starts_at_zero() -> None:
+    async with shops(ObjectShop) as [(replica, _)]:
+        [calls] = (each for each in replica.collector().collect() if each.name == "oarlock_calls")
+    errors = [
+        *(None, KeyError(), oarlock.Busy("full"), oarlock.RequestTimeout(1, True)),
+        *(oarlock.OutcomeUnknown("lost"), asyncio.CancelledError()),
+    ]
+    for method in ("place", "quote", "stock.set"):
+        counts = {
+            each.labels["outcome"]: each.value for each in calls.samples if each.labels["method"] == method
+        }
+        assert counts == dict.fromkeys(map(outcome_of, errors), 0)
+
+
 async def test_the_methods_in_one_batch_are_told_apart() -> None:
     async with shops(ObjectShop) as [(replica, _)]:
         stock = replica.part(replica.machine.stock)
