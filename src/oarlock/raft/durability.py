@@ -13,6 +13,7 @@ and `Raft.send_after_stored`.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 
 import msgspec
@@ -53,6 +54,8 @@ class Durability:
         self.disk_full = False
         """Set by `Raft.set_disk_full`. While the disk is full, new entries could be neither stored nor
         applied, and would accumulate in memory."""
+        self.intake_end: float = math.inf
+        """With this commit index, a follower takes no more entries, because its driver lacks the memory."""
         self._handed_out = (self.term, self.voted_for)
         """Term and vote of the latest write."""
         self._next_index: Index = log.last_index + 1

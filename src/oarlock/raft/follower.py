@@ -101,12 +101,13 @@ def step(raft: Raft, message: Message) -> None:
 
 
 def _handle_append_entries(raft: Raft, message: AppendEntries) -> None:
-    """Pass a request to `append_entries`, unless compaction, a full disk or a snapshot prevents it."""
+    """Pass a request to `append_entries`, unless compaction, lack of space or a snapshot prevents it."""
     _validate(raft, message)
     _on_leader_contact(raft, message.sender)
     if message.time and raft.log.ends_with(message.previous_index, message.previous_term):
         raft.clock.adopt(message.time, raft.now)
-    if message.previous_index < raft.log.base_index or raft.durable.disk_full:
+    is_full = raft.durable.disk_full or raft.log.commit_index >= raft.durable.intake_end
+    if message.previous_index < raft.log.base_index or is_full:
         # Acknowledge the committed prefix, which always matches the leader's log: a rejection would make the
         # leader resend everything.
         _reply(raft, message, raft.commit_index)

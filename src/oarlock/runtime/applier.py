@@ -11,13 +11,15 @@ nothing and serves no requests until a snapshot replaces its state. A halted mem
 entries, so that the other members keep their quorum.
 
 A member *stands by* if the next entry is for another build. It is then halted with an intact state, and still
-follows membership changes.
+follows membership changes. If entries arrive faster than snapshots can replace them, it falls behind its
+leader, as a slow follower does.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -63,7 +65,10 @@ _SPENT_MAX = SLICE_SECONDS / 2
 REST_SECONDS = 0.001
 """The pause between slices. Unlike `call_soon`, it lets an exchange of several iterations finish."""
 _HELD_BYTES_MAX = 256 << 20
-"""Memory limit for a halted member's unapplied entries. The member stops when it exceeds this limit."""
+"""Memory limit for a halted member's unapplied entries. The member stops when it exceeds this limit,
+unless it stands by. It then takes only the entries that it needs to use a snapshot."""
+_STANDBY_FACTOR = 4
+"""At this multiple of the limit, even a member that stands by stops. A leader cannot refuse entries."""
 _ENTRY_BYTES = 200
 """Approximate memory overhead of an entry."""
 
@@ -210,6 +215,7 @@ class Applier:
         raft = self.raft
         busy = raft.snapshots.fetching is not None or raft.snapshots.installing or self.fetching.offer
         usable = raft.applied_index < stored.snapshot.index < raft.log.next_to_apply
+        raft.durable.intake_end = max(raft.durable.intake_end, stored.snapshot.index)
         if busy or self.halted is None or not usable:
             return False
         offer = InstallSnapshot(
@@ -240,8 +246,13 @@ class Applier:
         """Resume a halted member with the state that it has, unless a snapshot is about to replace that."""
         if not (self._stopped or self._task or self.raft.snapshots.installing or self.fetching.offer):
             self._hold_waiting()
-            held, self._held, self._held_bytes, self.halted = self._held, [], 0, None
-            self._add_held(held, 0)
+            self._add_held(self._end_halt(), 0)
+
+    def _end_halt(self) -> list[Ready]:
+        """Return what was held."""
+        held, self._held, self._held_bytes, self.halted = self._held, [], 0, None
+        self.raft.durable.intake_end = math.inf
+        return held
 
     def _hold_waiting(self) -> None:
         """Move what a pause has queued behind the held entries of a halted member, which are older."""
@@ -264,8 +275,13 @@ class Applier:
             if ready.committed[0].index <= self.recovered_index:
                 return  # These entries were loaded anyway, and would stop the member again at every start.
         self._held_bytes += ready.committed_bytes + _ENTRY_BYTES * len(ready.committed)
-        if self.halted is not None and self._held_bytes > _HELD_BYTES_MAX:
+        if self.halted is None or self._held_bytes <= _HELD_BYTES_MAX:
+            return
+        if not isinstance(self.halted, StandsBy) or self._held_bytes > _STANDBY_FACTOR * _HELD_BYTES_MAX:
             raise self.halted
+        if self.raft.durable.intake_end == math.inf:
+            _log.warning("this member stands by, and takes no more entries until it has loaded a snapshot")
+            self.raft.durable.intake_end = self.raft.commit_index
 
     def stop(self) -> None:
         """Start no new work. Idempotent."""
@@ -431,7 +447,7 @@ class Applier:
         self.fetching.install(snapshot)
         if not isinstance(self.halted, StandsBy | None):
             _log.warning("a snapshot has replaced this member's state: resuming")
-        self.halted, self._held, self._held_bytes = None, [], 0
+        self._end_halt()
         self.raft.applied(snapshot.index)
         self.proposals.skipped(snapshot.term)
         if self.standby is not None and self.standby.unreadable:

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 import oarlock
+from oarlock.library.deployment import deployment
 from oarlock.library.deployment.deployment import Deployment
 from oarlock.library.member import snapshot_timing
 from oarlock.library.member.admin_requests import send_request
@@ -161,11 +162,27 @@ async def test_a_replay_ends_where_another_build_was_adopted(shops, monkeypatch)
     assert await shops["a"].query(Till.sold) == {"Till": SALES + 1}
 
 
-async def test_a_member_that_stands_by_still_stops_when_new_entries_exceed_its_limit(shops):
+async def overfill_a_standby(shops):
     await shops.start("abc", Till)
     await shops.deploy("c", NewTill)
+    await until(lambda: shops["c"].leader in ("a", "b"))
     async with await shops["a"].session() as session:
         for _ in range(SALES):
             await session.submit(Till.sell)
-    await until(shops["c"].failed.done)
-    assert "stands by" in str(shops["c"].failed.result())
+    assert not shops["c"].failed.done()
+    assert shops["c"].status().commit_index < shops["a"].status().commit_index - SALES // 4
+
+
+async def test_a_member_that_stands_by_falls_behind_at_its_limit_until_it_gets_a_snapshot(shops, monkeypatch):
+    await overfill_a_standby(shops)
+    await shops.stop("b")  # Nothing can be committed without the member that stands by.
+    monkeypatch.setattr(deployment, "BACKLOG_BYTES_MAX", 25 * SALES)
+    await shops["c"].submit(Till.sell)
+    assert await shops["c"].query(Till.sold) == {"Till": SALES + 1}
+
+
+async def test_a_member_that_has_fallen_behind_at_its_limit_takes_over(shops):
+    await overfill_a_standby(shops)
+    await shops.deploy("ba", NewTill)
+    await shops["c"].submit(Till.sell)
+    assert await shops["c"].query(Till.sold) == {"Till": SALES, "NewTill": 1}

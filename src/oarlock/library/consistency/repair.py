@@ -203,7 +203,8 @@ class Repair:
             after, stored = max(wanted.values()), runtime.raft.snapshots.intact
             with suppress(OarlockError):  # the requester retries
                 if stored is None or stored.snapshot.index <= after:
-                    await runtime.submit(encode_close(0))  # changes nothing but the index
+                    if runtime.applied_index <= after:  # A member that waits may not take further entries.
+                        await runtime.submit(encode_close(0))  # changes nothing but the index
                     stored = await runtime.write_snapshot()
                 if self._may_provide():  # A verdict may have come while the snapshot was written.
                     send(runtime, SnapshotOffer(stored), wanted)
