@@ -58,7 +58,7 @@ def test_flask_answers_from_the_replicated_state(tmp_path: Path, build: str | No
     """The tutorial's application also runs preloaded and with threads, as the guide to web servers says."""
     _, notes, app, _ = blocks(ROOT / "docs/application.md", "python")
     (tmp_path / "notes.py").write_text(notes)
-    (tmp_path / "app.py").write_text(app.replace('os.environ["BUILD"]', repr(build)))
+    (tmp_path / "app.py").write_text(app.replace("shared=True,", f"build={build!r}, shared=True,"))
     with contextlib.closing(PortReservation()) as ports:
         address = f"{HOST}:{ports.take()}"
         command = "gunicorn --preload --workers 1 --threads 8 app:app --bind"

@@ -2,7 +2,6 @@
 
 It needs FastAPI, uvicorn and SQLAlchemy. Start three servers, each in its own terminal, from this directory::
 
-    export GIT_SHA=$(git rev-parse HEAD)  # With it, new code never meets the old tables.
     export PEERS=a=http://127.0.0.1:7001,b=http://127.0.0.1:7002,c=http://127.0.0.1:7003
     MEMBER=a uvicorn app:app --port 8001 --timeout-graceful-shutdown 5
     MEMBER=b uvicorn app:app --port 8002 --timeout-graceful-shutdown 5
@@ -90,7 +89,6 @@ async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, oarlock.Replica[Shop
         data_dir=f"data/{name}",
         initial_cluster=os.environ["PEERS"],
         secret=os.environ.get("SECRET"),
-        build=os.environ.get("GIT_SHA"),
         shared=True,
     )
     async with replica, essential_tasks() as group:

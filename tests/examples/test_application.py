@@ -131,7 +131,6 @@ def test_a_file_moves_in_is_migrated_and_returns_from_a_backup(shell: Shell) -> 
     shell.expect(first_calls, first_answers)
 
     Path("notes.py").write_text(later_notes)
-    lines = {name: line.replace("BUILD=1", "BUILD=2") for name, line in lines.items()}
     for name in "ab":  # A majority is enough for the upgrade. Member c gets its new build below.
         shell.stop(name)
         shell.start(name, lines[name])
@@ -165,7 +164,6 @@ def test_the_member_for_production_serves_and_backs_itself_up(
         monkeypatch.setenv("MEMBER", "a")
         monkeypatch.setenv("PEERS", f"a=http://{HOST}:{ports.take()}")
         monkeypatch.setenv("SECRET", os.urandom(32).hex())
-        monkeypatch.setenv("GIT_SHA", "1")
         monkeypatch.setenv("BACKUPS", str(tmp_path / "backups"))
         program = program.replace("7201", f'"http://{HOST}:{ports.take()}"')
         program = program.replace("shared=True", "shared=False")  # The tutorial covers that costly setting.

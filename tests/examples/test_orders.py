@@ -75,7 +75,6 @@ class Server:
         self._command += [f"--app-dir={EXAMPLE}", "app:app"]
         self._directory = directory
         self._settings = {"MEMBER": name, "PEERS": peers, "WEB_CONCURRENCY": str(workers), "PAY_SECONDS": "2"}
-        self._settings["GIT_SHA"] = "4f2a9c1"
 
     def start(self) -> None:
         with self.output.open("a") as output:

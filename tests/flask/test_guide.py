@@ -115,7 +115,7 @@ def test_the_application_moves_into_three_members_and_is_migrated(
     Path("notes.py").write_text(notes.replace("[note.title ", "[note.title + note.summary "))
     for name in "ab":
         shell.stop(name)
-        shell.start(name, lines[name].replace("BUILD=1", "BUILD=2"))
+        shell.start(name, lines[name])
         shell.until_healthy(name)
     shell.stop("c")
     save("d", 8002)

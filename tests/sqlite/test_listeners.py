@@ -95,7 +95,7 @@ async def test_listeners_outlast_a_switch_to_another_build(cluster: Cluster) -> 
     await until(lambda: old.status().machine.version == 2)
     await new.submit(Bank.transfer, "ann", "bob", 5)
     event, _, last_id = await waiting
-    assert (type(event), last_id) == (oarlock.Gap, 1)
+    assert (event.arguments["cents"], last_id) == (5, 1)
     await new.submit(Bank.transfer, "ann", "bob", 5)
     assert (await next_of(commands)).index > event.index
     assert "transfer" in (await next_of(changes)).commands

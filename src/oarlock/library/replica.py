@@ -38,7 +38,7 @@ from oarlock.library.security import ServeSettings
 from oarlock.machine import Machine, StateMachine
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import BytesBackend
-from oarlock.machine.built_in.tenure import AUTOMATIC
+from oarlock.machine.built_in.tenure import Build
 from oarlock.machine.byte_commands import is_machine, stand_in
 from oarlock.monitoring.health import Health
 from oarlock.raft import Config
@@ -149,9 +149,10 @@ class Replica[M: StateMachine | Machine = StateMachine](ClusterHandle[M]):
             the loss of all its data.
         build: Identifies this program's code. Only one build executes each command: a member with another
             build forwards its calls, until a majority has that build and it has loaded and migrated the
-            state. By default, a class of objects gets a build from its commands, types and settings. A name,
-            such as the Git commit, also covers libraries and files, and needs a class with snapshots. With
-            False, all members execute, and an edit needs a declared version.
+            state. By default, a class of objects gets a build from its commands, types and settings, and a
+            class on SQLite from its `version`. A name, such as the Git commit, also covers libraries and
+            files, and needs a class with snapshots. With False, all members execute, and an edit needs a
+            declared version.
         auto_upgrade: Whether the cluster switches to a new `version` of the state machine together with the
             build or, without builds, as soon as all members have it. If any member sets
             ``auto_upgrade=False``, the version only changes when you call `upgrade`. Until that call, you can
@@ -541,8 +542,8 @@ def _checked_build(build: object, adapter: MachineAdapter) -> str:
             f"build must be a string of 1 to {_BUILD_CHARACTERS_MAX} printable characters that identifies "
             f"the code, such as a Git commit, or False, not {build!r:.100}"
         )
-    if name == AUTOMATIC:
-        raise UsageError(f"the name {name!r} is reserved: leave build out, and a class of objects gets that")
+    if not Build(name).is_named:
+        raise UsageError(f"the name {name!r} is reserved: leave build out to get the automatic build")
     return name
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from oarlock.host.lookups import HANGS
-from oarlock.machine.built_in.tenure import AUTOMATIC
+from oarlock.machine.built_in.tenure import Build
 from oarlock.monitoring.cluster_view import ClusterView, would_campaign
 from oarlock.monitoring.findings import Finding as Finding
 from oarlock.monitoring.findings import Severity as Severity
@@ -387,8 +387,10 @@ def _builds(view: ClusterView) -> Iterator[Finding]:
         return
     for why in dict.fromkeys(each.unprotected for each in builds if each.unprotected):
         advice = "correct that before you deploy an edited command"
-        if any(each.own not in ("", AUTOMATIC) for each in builds):
+        if any(Build(each.own).is_named for each in builds):
             yield warning(f"build= does not protect this cluster: {why}", advice)
+        elif any(Build(each.own).is_of_version for each in builds):
+            yield info(f"no build is in force: {why}", "correct that before you deploy a new version")
         else:
             yield info(f"all members execute the commands: {why}", advice)
     if uncovered := max(each.uncovered for each in builds):

@@ -41,6 +41,13 @@ def test_a_member_that_completes_or_may_complete_the_majority_needs_the_state() 
     assert rules.needs_state(THREE, NEW, {1: NEW, 3: OLD}, [2])
 
 
+def test_the_correction_of_a_failed_upgrade_on_sqlite_is_a_healthy_canary() -> None:
+    own = replace(NEW, build=Build.of_version(2).name, files=1)
+    failed = replace(own, failure="the upgrade has failed")
+    assert rules.needs_state(THREE, own, {1: own, 2: failed, 3: OLD}, [])
+    assert not rules.needs_state(THREE, own, {1: own, 2: replace(failed, files=2), 3: OLD}, [])
+
+
 def test_a_member_that_stands_by_before_the_first_tenure_does_not_take_the_old_build_for_its_own() -> None:
     own = replace(NEW, tenure=Tenure(), code_version=3)
     assert rules.needs_state(THREE, own, {1: own, 2: own, 3: OLD}, [])

@@ -105,6 +105,22 @@ def test_with_default_arguments_a_cluster_is_upgraded_edited_and_rolled_back(
     assert not servers.false_alarms()
 
 
+@pytest.mark.parametrize("build", ["old", "cents"])
+def test_with_default_arguments_a_database_gets_a_build_and_is_rolled_back(
+    unstarted: MixedServers, previous: Release, build: str
+) -> None:
+    servers, (version, price) = unstarted, BUILDS[build]
+    servers.machine, servers.arguments = "InTables", {"build": None}
+    servers.on(previous).found("old")
+    servers.on(TODAY).deploy("abc", build)
+    servers.until_all(in_force=f"(version {version})", version=version)
+    servers.until_served()
+    servers.on(previous).deploy("abc", build)
+    servers.until_all(source=previous["PYTHONPATH"], in_force="")
+    assert servers.prices() == [*dict.fromkeys((OLD, price))]
+    assert not servers.false_alarms()
+
+
 def test_both_releases_run_under_one_build_name(servers: MixedServers, previous: Release) -> None:
     # Each release opens the other's snapshot after a clean stop, and its log after a crash.
     steps = (

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from oarlock.library.builds.identity import default_build
 from oarlock.machine.execution.on_leader import applying, executor
 from oarlock.runtime.sequencer import Sequencer
 from oarlock.sim.campaigns.pool import CampaignStats
@@ -16,6 +17,7 @@ from oarlock.sim.plan import LEADER, Fault, LinkQuality, Parameters, Plan, draw
 from oarlock.sim.simulation import Report, Simulation
 from oarlock.sim.workloads.statements.audit import UNDONE, Row, problem_of_answers, problem_of_ledger
 from oarlock.sim.workloads.statements.ledgers import REFUSAL
+from oarlock.sim.workloads.statements.members import Builds
 from oarlock.sim.workloads.statements.workload import StatementsWorkload
 from oarlock.sqlite.drafts import Draft
 from oarlock.sqlite.keeper import SqliteKeeper
@@ -39,12 +41,19 @@ SMALL = Parameters(
     link=LinkQuality(latency=0.003, jitter=0.003),
 )
 DEPOSED = (Fault(1.5, "partition", (LEADER,), 0.6, 0.0),)
+ACCIDENTS = (
+    Fault(0.8, "kill", (LEADER,), 0.2, 0.5),
+    Fault(1.4, "lose_data", (LEADER,), 0.2, 0.0),
+    Fault(2.2, "power", ("n1", "n2", "n3"), 0.2, 0.0),
+)
 
 
-def simulate(seed: int, *, has_builds: bool = False, begins_old: bool = False) -> Report:
-    workload = StatementsWorkload(has_builds=has_builds, begins_old=begins_old)
+def simulate(
+    seed: int, *, builds: Builds = "none", begins_old: bool = False, faults: tuple[Fault, ...] = DEPOSED
+) -> Report:
+    workload = StatementsWorkload(builds=builds, begins_old=begins_old)
     with quiet():
-        return Simulation(Plan(seed=seed, parameters=SMALL, faults=DEPOSED), workload=workload).run()
+        return Simulation(Plan(seed=seed, parameters=SMALL, faults=faults), workload=workload).run()
 
 
 def test_one_seed_in_32_runs_random_commands() -> None:
@@ -56,20 +65,41 @@ def test_a_run_with_reruns_fragments_and_upgrades_is_reproducible(find_seed: Fin
     reports: dict[int, Report] = {}
 
     def has_everything(seed: int) -> bool:
-        reports[seed] = report = simulate(seed, has_builds=True)
+        reports[seed] = report = simulate(seed, builds="named")
         assert report.failure is None
         return all(map(report.statements.get, ("reruns", "fragments", "upgrades", "slow batches", "locks")))
 
     seed, tally = find_seed(range(60), has_everything), CampaignStats()
-    assert simulate(seed, has_builds=True) == reports[seed]
+    assert simulate(seed, builds="named") == reports[seed]
     for _ in range(2):
         tally.add(Outcome(plan=reports[seed].plan, report=reports[seed]))
     assert tally.statements["reruns"] == 2 * reports[seed].statements["reruns"]
 
 
 @pytest.mark.slow
-def test_an_old_cluster_begins_to_log_statements() -> None:
-    report = simulate(0, begins_old=True)
+def test_the_automatic_build_migrates_despite_crashes_and_lost_disks(find_seed: FindSeed) -> None:
+    def migrates(seed: int) -> bool:
+        report = simulate(seed, builds="automatic", faults=ACCIDENTS)
+        assert report.failure is None
+        return bool(report.statements.get("upgrades"))
+
+    find_seed(range(20), migrates)
+
+
+@pytest.mark.mutations
+def test_a_database_without_its_automatic_build_is_caught(find_seed: FindSeed) -> None:
+    def reveals(seed: int) -> bool:
+        return "has run on the tables of version" in (simulate(seed, builds="automatic").failure or "")
+
+    bug = Mutation("no_build", "decision 0018", default_build, " or adapter.executor is not None", "")
+    with broken(bug):
+        find_seed(range(60), reveals)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("builds", ["none", "automatic"])
+def test_an_old_cluster_begins_to_log_statements(builds: Builds) -> None:
+    report = simulate(0, builds=builds, begins_old=True)
     assert (report.failure, report.statements["converted clusters"]) == (None, 1)
 
 

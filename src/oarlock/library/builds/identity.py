@@ -3,6 +3,9 @@
 A named build is identified by its source files. An automatic one is not, because line endings or a constant
 for each host would then keep members apart for ever, and a comment would start a deployment. Its files only
 count while a value that differs between hosts leaves no majority: see `rules.wanted_basis`.
+
+On SQLite, the automatic build is the version of the class. Only the leader runs a command there, so an edit
+cannot make the members differ. What has to be prevented is that code meets the tables of another version.
 """
 
 from __future__ import annotations
@@ -74,13 +77,16 @@ def default_build(adapter: MachineAdapter) -> str:
     """Return the name of the build of a state machine for which the program passes none, or ""."""
     modules = (type(each).__module__ for each in (adapter.backend.machine, *adapter.parts))
     has_own_code = any(package_of(each) != "oarlock" for each in modules)
-    return AUTOMATIC if has_own_code and isinstance(adapter.backend, ObjectBackend) else ""
+    is_covered = isinstance(adapter.backend, ObjectBackend) or adapter.executor is not None
+    return AUTOMATIC if has_own_code and is_covered else ""
 
 
 def identify_build(name: str, adapter: MachineAdapter, survey: Survey) -> BuildIdentity:
     """Describe the build of a state machine that is still in its initial state."""
     if not name:
         return BuildIdentity(Build(""), {}, {}, {})
+    if name == AUTOMATIC and adapter.executor is not None:
+        return BuildIdentity(Build.of_version(adapter.code_version), {}, {}, {})
     cls = type(adapter.backend.machine)
     # All commands depend on a method such as `FlaskMachine.create_app`, although none of them names it.
     program_files = ProgramFiles(adapter, survey.names.union(getattr(cls, "__oarlock_prepares__", ())))

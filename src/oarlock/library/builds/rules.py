@@ -649,6 +649,11 @@ def is_upgrading(reports: Reports) -> bool:
     return is_rehearsed_now or any(each.is_rehearsing for each in reports.values())
 
 
+def corrects(own: Report, other: Report) -> bool:
+    """Whether a member may have the cure for another's failure. On SQLite, that keeps the same build."""
+    return own.identity.is_of_version and bool(other.failure) and other.files != own.files
+
+
 def needs_state(
     configuration: Configuration, own: Report, reports: Reports, silent: Collection[NodeId]
 ) -> bool:
@@ -661,5 +666,6 @@ def needs_state(
     # A member that stands by may still be before the first tenure, where all builds count as the same.
     if own.tenure == latest and _has_older_twin(own, reports):
         return False  # Its upgrade waits until the deployment has reached that member.
-    completes_majority = is_quorum(configuration, [*_with_build(_staying(reports), build), *silent])
+    alike = {member: each for member, each in _staying(reports).items() if not corrects(own, each)}
+    completes_majority = is_quorum(configuration, [*_with_build(alike, build), *silent])
     return completes_majority or (latest.allows(build) and not is_state_trapped(reports))

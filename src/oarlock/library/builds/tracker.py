@@ -56,6 +56,7 @@ class BuildTracker:
         unclaimed_from: The index from which that includes edited commands, or None.
         any_lacks_snapshots: Whether a running member has reported that it cannot write a snapshot.
         is_manual: Whether upgrades are left to an operator, so that a build has to suit the earlier version.
+        is_founding: Returns whether a new or restored cluster has yet to log its first version.
         is_rehearsing: Whether upgrades are running that will be undone.
         failed_upgrade: Why their rehearsal has failed, or "".
         unreadable: Why this member's code could not load the state, so that it has none; otherwise "".
@@ -82,6 +83,7 @@ class BuildTracker:
         self._allowed_in: Tenure | None = None
         """A tenure that is known to allow this member's build. Every command in a session asks."""
         self.is_manual = self.is_rehearsing = self._is_rewinding = False
+        self.is_founding: Callable[[], bool] = lambda: False
         self.failed_upgrade = self.unreadable = ""
         self._held_version = self.inherited_at = 0
         self.custody = rules.Custody()
@@ -110,9 +112,27 @@ class BuildTracker:
         """Whether this member's commands and queries have to wait for its upgrades."""
         if self._adapter.cluster_version.number >= self._adapter.code_version:
             return self.is_rehearsing
-        # In an open tenure, the version changes as it does without builds.
-        follows_build = self.tenure.build if self.own.is_automatic else self.own.name and self.tenure.number
-        return self.is_rehearsing or (bool(follows_build) and not self.is_manual)
+        return self.is_rehearsing or (self._needs_own_version() and not self.is_manual)
+
+    def _needs_own_version(self) -> bool:
+        """Whether this member's code is kept from an earlier state, which it meets without builds."""
+        if self.own.is_automatic:
+            return bool(self.tenure.build)
+        if self.own.is_of_version and not self.tenure.number:
+            # One deployment may bring both the first build and a new version.
+            return self._adapter.logs_statements and not self.is_founding()
+        return bool(self.own.name and self.tenure.number)
+
+    @property
+    def is_premature(self) -> bool:  # compat-data: 0.7
+        """Whether this build cannot be the first yet, because all members run a database's commands."""
+        adapter = self._adapter
+        return self.own.is_of_version and not (adapter.logs_statements or adapter.execution.awaits_schema)
+
+    @property
+    def is_new_cluster(self) -> bool:
+        """Whether no command has run yet, and this member's build could be in force for the first."""
+        return self.has_build and self._adapter.is_unused and not self.is_premature
 
     @property
     def version(self) -> int:
@@ -124,7 +144,7 @@ class BuildTracker:
         """Whether the member may write a snapshot. If not, it keeps the entries that a follower may need."""
         # A member that loaded a snapshot from before the first build could not tell that its cluster is new,
         # and would not let commands wait for that build.
-        is_too_early = self.has_build and not self.tenure.number and self._adapter.is_unused
+        is_too_early = not self.tenure.number and self.is_new_cluster
         return self.has_own_state and not is_too_early and not self._is_replay_unconfirmed()
 
     @property
@@ -153,7 +173,9 @@ class BuildTracker:
     def is_fit_to_lead(self) -> bool:
         """Whether this member could run the commands of a database."""
         is_too_old = self._adapter.version > self._adapter.code_version
-        return self.is_in_force and not (is_too_old or self.upgrade_failure)
+        # Before the first tenure, no stamp voids the calls of the members that have the tables' version.
+        is_too_new = not self.tenure.number and self.is_unmigrated
+        return self.is_in_force and not (is_too_old or is_too_new or self.upgrade_failure)
 
     @property
     def due(self) -> int:
@@ -320,6 +342,8 @@ class BuildTracker:
 def describe(build: str) -> str:
     if build == AUTOMATIC:
         return "an automatic build"
+    if Build(build).is_of_version:
+        return f"the build of {build.strip('()')}"
     return f"the build {build!r}" if build else "code without a build"
 
 

@@ -168,7 +168,9 @@ class Readiness:
         """Return why a build, or that of any member, cannot come into force; otherwise ""."""
         runtime, reports = self._runtime, self._roster.reports
         for member, each in rules.unfit(reports).items():
-            if build is not None and not build.matches(each.identity):
+            if build is not None and (
+                rules.corrects(self._roster.own, each) or not build.matches(each.identity)
+            ):
                 continue
             start = f"{describe(each.build)} cannot come into force"
             if not rules.is_too_old(each, reports):
@@ -273,6 +275,8 @@ class Readiness:
         own, latest, reports = self._roster.own, self._roster.tracker.latest, self._roster.reports.values()
         if not own.build or latest.build or (latest.number and not own.identity.is_automatic):
             return ""
+        if self._roster.tracker.is_premature:  # compat-data: 0.7
+            return "the database of Oarlock 0.7 has yet to be converted"
         if adoption_obstacle or not (own.identity.is_automatic and all(each.build for each in reports)):
             return adoption_obstacle or "not all members have a build yet"
         if own.wants is not None:

@@ -40,11 +40,9 @@ class Switch:
 
     def awaits_first_build(self) -> bool:
         """Whether a new cluster has yet to log its build, for which commands wait."""
-        if self._tracker.latest.number or not self._tracker.has_build:
+        if self._tracker.latest.number or not self._tracker.is_new_cluster:
             return False
-        if not all(each.build for each in self._roster.reports.values()):
-            return False
-        return not self._tracker.unreadable and self._adapter.is_unused
+        return not self._tracker.unreadable and all(each.build for each in self._roster.reports.values())
 
     async def advance(self) -> None:
         """Take the next step, if one is due. Raises `RequestError` or `StorageError`."""
@@ -74,14 +72,14 @@ class Switch:
         self._tracker.on_change()
 
     async def _adopt_builds(self) -> None:
-        if not self._frontend.is_prepared:
+        if not self._frontend.is_prepared or self._tracker.is_premature:
             return
         roster, is_new = self._roster, self.awaits_first_build()
         tenure = rules.first_tenure(self._runtime.configuration, roster.own, roster.reports, is_new=is_new)
         if tenure is None:
             return
         if not is_new:
-            if roster.own.identity.is_automatic and roster.silent():
+            if not roster.own.identity.is_named and roster.silent():
                 return  # That member may have no build yet, and should not stand by unasked.
             await self._try_doubtful_snapshot()
         await self._submit(encode_tenure(tenure))

@@ -150,6 +150,7 @@ class Components:
         self.frontend = frontend = Frontend(
             runtime, adapter, rollout, trusted, features, peers, self._variables
         )
+        machine.tracker.is_founding = lambda: not frontend.is_prepared and features.needs_first_version()
         machine.captures.unproposed = frontend.admission.waiting_calls
         self.safeguards = safeguards = Safeguards(
             runtime,

@@ -212,7 +212,7 @@ class Admission:
         return True
 
     def _obstacle(self, ticket: Ticket) -> str:
-        if not (self._peers.known or self._machine.extensions.tenure.build):
+        if not (self._peers.known or self._machine.extensions.tenure.has_one_code):
             return _STARTING
         if not self.is_open:
             return _CLOSED
@@ -231,12 +231,12 @@ class Admission:
 
     def _needs_probe(self, ticket: Ticket) -> bool:
         is_unsure = ticket.call.name in self._peers.unsure and not ticket.is_probed
-        return is_unsure and not self._machine.extensions.tenure.build
+        return is_unsure and not self._machine.extensions.tenure.has_one_code
 
     def _check(self, ticket: Ticket) -> tuple[Call, bytes] | None:
         """Return a command's log entry, decoded and encoded, or give the ticket a prerequisite."""
         machine, call, entry = self._machine, ticket.call, ticket.data
-        build = machine.extensions.tenure.build
+        tenure = machine.extensions.tenure
         # The first attempt of a retry may be in the log, and its caller must not be told otherwise.
         if call.name in self._refused and not (
             ticket.is_retry or machine.has_outcome(call.session, call.serial)
@@ -254,12 +254,12 @@ class Admission:
             if ticket.forwards:
                 raise
             raise WrongVersion(
-                f"this call was not executed, because {describe(build)} is in force: {error}"
+                f"this call was not executed, because {describe(tenure.build)} is in force: {error}"
             ) from None
         if ticket.decode is None:
             self._disk.check(call, len(ticket.data))
         call = call if entry is ticket.data else decode_call(entry)
-        if not (self._peers.uniform or build):  # With a build, the other classes do not limit the calls.
+        if not (self._peers.uniform or tenure.has_one_code):  # Classes that stand by do not limit the calls.
             self._peers.check(call)
             if self._needs_probe(ticket):
                 ticket.obstacle, ticket.is_probed = "the members with other code do not respond", True

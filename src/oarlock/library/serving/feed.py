@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 
 from oarlock.errors import Busy, IncompatibleCode, RequestTimeout
 from oarlock.host.timeouts import wait_for
@@ -16,7 +17,7 @@ from oarlock.library.applied_commands import CommandBatch, Gap
 from oarlock.library.serving.reads import Reads
 from oarlock.library.serving.routing import Routing
 from oarlock.machine.backends.entries import Diverged
-from oarlock.machine.recent_commands import RecentCommands
+from oarlock.machine.recent_commands import CommandRecord, RecentCommands
 
 LINGER_SECONDS = 300.0
 """How long a member records after a listener's last request."""
@@ -51,7 +52,8 @@ class CommandFeed:
         """Wait for the commands after an index. Raises `Stopped`."""
         with suppress(TimeoutError, RequestTimeout, Busy):  # The listener asks again.
             here, router = partial(self._read, after), self._reads.router
-            if router is None:
+            # The entries of a database have the calls and their results, and all builds apply them.
+            if router is None or (self._machine.logs_statements and not self._reads.runtime.stands_by):
                 return await wait_for(here(timeout), timeout)
             return await wait_for(router.read(here, partial(self._next_gap, router, after), timeout), timeout)
         return CommandBatch()
@@ -81,7 +83,8 @@ class CommandFeed:
 
         def has_news() -> bool:
             if (halted := runtime.halted) is not None:  # A repair ends a divergence, and leaves a gap.
-                return isinstance(halted, IncompatibleCode) and not isinstance(halted, Diverged)
+                is_final = isinstance(halted, IncompatibleCode) and not isinstance(halted, Diverged)
+                return is_final or runtime.stands_by
             return recent.last > after and not reads.is_interrupted
 
         reads.watchers += 1
@@ -94,7 +97,17 @@ class CommandFeed:
         if after < recent.start:
             # The listener reads the state again, so the commands that are still here are of no use to it.
             return CommandBatch(gap=Gap(recent.last, recent.why))
-        return CommandBatch(recent.after(after))
+        if reads.router is None or reads.router.is_in_force:
+            return CommandBatch(recent.after(after))
+        return await self._readable_part(recent, recent.after(after))
+
+    async def _readable_part(self, recent: RecentCommands, records: list[CommandRecord]) -> CommandBatch:
+        """Return the first of another build's commands, or one gap for many that this class cannot read."""
+        if not records[0].failure:
+            return CommandBatch([*takewhile(lambda each: not each.failure, records)])
+        await asyncio.sleep(self._gap_at + _GAP_SECONDS - self._loop.time())
+        self._gap_at = self._loop.time()
+        return CommandBatch(gap=Gap(recent.last, records[0].failure))
 
     def _applied_index(self) -> int:
         return self._machine.extensions.epoch.number + self._machine.applied_index

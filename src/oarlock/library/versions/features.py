@@ -89,7 +89,7 @@ class Features:
             await self._log_level()
         if self._restored is not None:
             await self._log_epoch(self._restored)
-        if self._needs_first_version():
+        if self.needs_first_version():
             await self._log_first_version()
 
     def _needed_level(self) -> int:
@@ -152,7 +152,8 @@ class Features:
             except TimeoutError:
                 raise RequestTimeout(timeout, False, why_still_starting(runtime)) from None
 
-    def _needs_first_version(self) -> bool:
+    def needs_first_version(self) -> bool:
+        """Whether `prepare` has to switch a new or restored cluster to the version of its members."""
         machine = self._machine
         # A build that is in force logs its version by itself.
         return (
@@ -169,7 +170,7 @@ class Features:
         """
         await self._runtime.barrier()
         await self._await_announcements()
-        if not self._needs_first_version():
+        if not self.needs_first_version():
             return
         machine, reports = self._machine, list(filter(None, self._rollout.latest().values()))
         version = min([machine.code_version, *(each.version for each in reports)])
@@ -239,7 +240,7 @@ class Features:
             return
         began = self._clock()
         while silent := [member for member, level in self._rollout.levels().items() if not level]:
-            if not self._needs_first_version():  # Another member has decided. This one may not hear all.
+            if not self.needs_first_version():  # Another member has decided. This one may not hear all.
                 return
             connected = any(map(self._runtime.is_connected, silent))
             is_late = self._clock() >= began + (_STARTING_SECONDS if connected else _ABSENT_SECONDS)

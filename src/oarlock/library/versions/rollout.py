@@ -124,6 +124,11 @@ class Rollout:
         raft, announced = self._runtime.raft, self.announced()
         return {member_name(raft, each): said.version if said else 0 for each, said in announced.items()}
 
+    def with_other_versions(self) -> list[NodeId]:
+        """Return the members whose code had another version than this one's when they were last heard."""
+        own = self._machine.code_version
+        return [member for member, said in self._reports.latest.items() if said.version != own]
+
     def levels(self) -> dict[NodeId, int]:
         """Return the feature level that each member has last announced; 0 if it has not been heard."""
         return {member: said.level if said else 0 for member, said in self.latest().items()}

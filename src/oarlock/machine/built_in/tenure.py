@@ -19,7 +19,8 @@ BEGIN_TENURE = "oarlock/begin_tenure"
 BEGIN_TENURE_PREFIX = b"\x92" + msgspec.msgpack.encode(BEGIN_TENURE)
 """The first bytes of that command, by which it can be found without decoding every entry."""
 AUTOMATIC = "(automatic)"
-"""The name of every build that a member derives from its class. Such builds differ in `Build.sources`."""
+"""The name of every automatic build of a class of objects. Such builds differ in `Build.sources`."""
+_OF_VERSION = "(version "
 
 
 class Basis(enum.IntEnum):
@@ -50,7 +51,25 @@ class Build(NamedTuple):
 
     @property
     def is_automatic(self) -> bool:
+        """Whether this is the automatic build of a class of objects, which lets all execute if it must."""
         return self.name == AUTOMATIC
+
+    @classmethod
+    def of_version(cls, version: int) -> Build:
+        """Return the automatic build of a class on SQLite, which all its edits share until the next version.
+
+        To the rules of a deployment, and to Oarlock 0.11, it is a named build with unknown source files.
+        """
+        return Build(f"{_OF_VERSION}{version})")
+
+    @property
+    def is_of_version(self) -> bool:
+        return self.name.startswith(_OF_VERSION)
+
+    @property
+    def is_named(self) -> bool:
+        """Whether a program has chosen the name."""
+        return bool(self.name) and not (self.is_automatic or self.is_of_version)
 
     def matches(self, other: tuple[str, int]) -> bool:
         """Whether two builds have one name, and are not known to have different source files."""
@@ -103,6 +122,11 @@ class Tenure(msgspec.Struct, array_like=True, frozen=True):
     @property
     def basis(self) -> Basis:
         return Basis.of(self.commands)
+
+    @property
+    def has_one_code(self) -> bool:
+        """Whether all members that may execute commands have the same code for them."""
+        return bool(self.build) and not self.build.startswith(_OF_VERSION)
 
     def allows(self, build: Build) -> bool:
         """Whether a member with this build may execute the commands of this tenure."""

@@ -149,7 +149,7 @@ def storm(
     made = _example(make, bool(builds))
     before = None if old is None else _example(old, bool(builds))
     if builds is None:
-        builds = old is not None and _has_automatic_build(old) and _has_automatic_build(make)
+        builds = old is not None and _switches_by_default(old, make)
     name = type(made).__name__
     asked = Operations(made, commands, queries, operations, before)
     print(f"storm: {name}, {_name_seeds(chosen)}")
@@ -206,10 +206,14 @@ def _example(make: Any, needs_snapshots: bool) -> Any:
     return made
 
 
-def _has_automatic_build(make: Any) -> bool:
-    with closing(MachineAdapter(make())) as adapter:
-        adapter.backend.open(None, is_new=True)
-        return bool(default_build(adapter)) and adapter.can_snapshot
+def _switches_by_default(old: Any, new: Any) -> bool:
+    """Whether replicas without ``build=`` would switch builds in a deployment."""
+    with closing(MachineAdapter(old())) as before, closing(MachineAdapter(new())) as after:
+        for adapter in (before, after):
+            adapter.backend.open(None, is_new=True)
+            if not (default_build(adapter) and adapter.can_snapshot):
+                return False
+        return after.executor is None or before.code_version != after.code_version
 
 
 def _seeds(seeds: int | Iterable[int], first: int | None) -> list[int]:

@@ -12,14 +12,16 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any, Literal, cast
 from unittest.mock import patch
 
 import msgspec
 
 from oarlock.errors import CommandFailed, IncompatibleCode, UsageError
+from oarlock.library.builds.identity import default_build
 from oarlock.library.versions import features
 from oarlock.machine import Command, Machine, StateMachine
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.entries import (
     EXECUTED_PREFIX,
     FRAGMENT_PREFIX,
@@ -43,6 +45,8 @@ from oarlock.sim.workloads.statements.turns import VirtualSequencer, VirtualThre
 from oarlock.sqlite import recording, volatile
 from oarlock.sqlite.backend import SqliteBackend
 from oarlock.sqlite.working_copy import DATABASE
+
+type Builds = Literal["automatic", "named", "none"]
 
 READ, UPGRADE = "read", "upgrade"
 """The requests besides `Submit`."""
@@ -104,27 +108,30 @@ class LedgerMembers(BuildMembers):
     """Runs the ledgers, and counts what happens to them.
 
     Args:
-        has_builds: Whether the members get ``build=``. By default, the seed decides.
+        builds: Which builds the members have. By default, the seed decides.
         begins_old: Whether each member runs the commands until a client ends that. Likewise.
 
     Attributes:
         logs_statements: Whether any member has applied the feature level at which commands may be random.
     """
 
-    def __init__(self, *, has_builds: bool | None = None, begins_old: bool | None = None) -> None:
+    def __init__(self, *, builds: Builds | None = None, begins_old: bool | None = None) -> None:
         super().__init__(LEDGERS)
-        self._wanted = has_builds, begins_old
-        self.logs_statements = self._begins_old = False
+        self._wanted = builds, begins_old
+        self.logs_statements = self._begins_old = self._is_automatic = False
         self.statement_counts = Counter[str]()
         self._payments_run: set[int] = set()
 
     @contextmanager
     def environment(self, world: World, directory: Path) -> Iterator[None]:
         """Give SQL the run's clock and random values, and let small transactions need several entries."""
-        random, (has_builds, begins_old) = world.stream("statements"), self._wanted
-        self.has_builds = random.random() < 0.5 if has_builds is None else has_builds
+        random, (builds, begins_old) = world.stream("statements"), self._wanted
+        if builds is None:
+            draw = random.random()
+            builds = "automatic" if draw < 0.3 else "named" if draw < 0.5 else "none"
         self._begins_old = random.random() < 0.2 if begins_old is None else begins_old
-        self.statement_counts["runs with builds" if self.has_builds else "runs without builds"] += 1
+        self.has_builds, self._is_automatic = builds != "none", builds == "automatic"
+        self.statement_counts[f"runs with {builds} builds" if self.has_builds else "runs without builds"] += 1
         dice.seed(random.getrandbits(64))
         changes: list[tuple[object, str, object]] = [
             (volatile, "os", SimpleNamespace(urandom=random.randbytes)),
@@ -164,6 +171,9 @@ class LedgerMembers(BuildMembers):
 
     def make_process(self, machine: StateMachine, build: str) -> BuildMember:
         return LedgerMember(machine, build, self)
+
+    def name_of(self, build: str, adapter: MachineAdapter) -> str:
+        return default_build(adapter) if self._is_automatic else super().name_of(build, adapter)
 
     def process_on(self, host: str) -> LedgerMember:
         return cast(LedgerMember, self.processes[host])
@@ -223,7 +233,8 @@ class LedgerMembers(BuildMembers):
             raise AssertionError(f"{process.build} cannot load the state: {why}")
 
     def executed(self, process: BuildMember, command: Command) -> None:
-        if self.has_builds:
+        # Until an old database is converted, it has no automatic build, and all members execute.
+        if self.has_builds and (process.adapter.logs_statements or not self._is_automatic):
             super().executed(process, command)
 
     def count_entries(self, cluster: Cluster) -> None:

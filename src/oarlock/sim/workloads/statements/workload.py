@@ -22,7 +22,7 @@ from oarlock.sim.workloads.statements.audit import (
     problem_of_order,
 )
 from oarlock.sim.workloads.statements.ledgers import Ledger
-from oarlock.sim.workloads.statements.members import READ, UPGRADE, LedgerMembers
+from oarlock.sim.workloads.statements.members import READ, UPGRADE, Builds, LedgerMembers
 from oarlock.sim.workloads.workload import Client, RequestFailed
 
 _SESSION_SECONDS = (30.0, 0.25)
@@ -34,8 +34,8 @@ _FINAL_PAYMENTS = 3
 class StatementsWorkload(LedgerMembers):
     """Implements `oarlock.sim.workloads.workload.Workload`."""
 
-    def __init__(self, *, has_builds: bool | None = None, begins_old: bool | None = None) -> None:
-        super().__init__(has_builds=has_builds, begins_old=begins_old)
+    def __init__(self, *, builds: Builds | None = None, begins_old: bool | None = None) -> None:
+        super().__init__(builds=builds, begins_old=begins_old)
         self._numbers = count(1)
         self._grants: list[LoggedOperation] = []
 
