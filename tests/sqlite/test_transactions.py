@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import random
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
 from datetime import date
 from http import HTTPMethod, HTTPStatus
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
 import oarlock
 from oarlock import CommandFailed, DiskFailure, UsageError
 from oarlock.machine.clock import QueryClock
-from oarlock.sqlite import written_tables
+from oarlock.sqlite import working_copy, written_tables
+from oarlock.sqlite.machine import behind
 from tests.settings import seed_or
 from tests.sqlite.members import Leader, Member, RollingScript, Script, SharingScript
 
@@ -382,3 +384,23 @@ def test_the_rows_are_those_of_plain_sqlite_across_snapshots_and_restarts(
         assert list(ours.iterdump()) == list(plain.iterdump())
     assert member.sums() == steady.sums()
     assert outcomes == {list, type(None)}
+
+
+class OutsideReader(NamedTuple):
+    stop: Callable[[], None]
+
+
+def test_a_command_that_reads_first_stops_a_reader_that_keeps_the_write_lock(
+    kind: type[Member], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(working_copy, "_READER_MILLISECONDS", 1)
+    for member in (kind(Script()), kind(SharingScript())):
+        member.apply(member.encode(Script.run, [ANN], False))
+        copy = behind(member.machine.db)[0].copy
+        with closing(sqlite3.connect(copy.path, isolation_level=None)) as other:
+            other.execute("begin immediate")
+            copy.outside_readers.add(OutsideReader(other.rollback))
+            [result] = member.apply(member.encode(Script.run, ["select * from parents", BOB], False))
+            copy.outside_readers.clear()
+            assert not isinstance(result, Exception)
+            assert other.execute("select count(*) from parents").fetchall() == [(2,)]

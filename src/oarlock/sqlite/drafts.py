@@ -49,7 +49,7 @@ class Draft:
             if self._migrates:
                 copy.set_migrating(True)
             self._portability = portability_of(tuple(writer.run(DEFINITIONS))) if self._mixture else None
-            writer.run("begin")
+            copy.begin()
         except BaseException:
             copy.writing.release()
             raise
@@ -109,6 +109,8 @@ class Draft:
         writer = self._writer
         try:
             writer.roll_back()
+            if self._deferred is not None:
+                self._deferred.unlock()
             if self._migrates:
                 self._copy.set_migrating(False)
         finally:

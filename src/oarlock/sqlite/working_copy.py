@@ -21,11 +21,10 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from oarlock.errors import DiskFailure, UsageError
 from oarlock.host.files import discard_tree, kept_writable, replace
-from oarlock.machine.backends.base import Pin
 from oarlock.sqlite.commands import RunningCommand, this_thread
 from oarlock.sqlite.connection import ROWID_TOO_HIGH, Connection, Cursor, code_of, disk_failure
 from oarlock.sqlite.deferred_keys import DeferredKeys
@@ -48,6 +47,13 @@ _CHECKPOINT_PAGES = 8000
 """A checkpoint copies each changed page only once, so rare checkpoints do less work."""
 _QUERY_STEPS = 2000
 """After how many of SQLite's instructions a query on the event loop looks at the clock: about 30 µs."""
+_LOCK_MILLISECONDS, _READER_MILLISECONDS = 5000, 200
+"""How long a transaction waits for the write lock, and for an outside reader to release it."""
+
+
+class Stoppable(Protocol):
+    def stop(self) -> None:
+        """Let go of the database soon. Any thread may call this."""
 
 
 class WorkingCopy:
@@ -62,7 +68,8 @@ class WorkingCopy:
     Attributes:
         writing: The lock that the user of `writer` holds.
         holds: The connections of captures, which keep an old state.
-        slow_queries: The queries in threads, which do the same.
+        slow_queries: The queries in threads and in other processes, which do the same.
+        outside_readers: The member's other processes that have the database open.
         failure: The local error after which the rows cannot be trusted.
         is_written: Is set by whatever may commit a change of the rows.
 
@@ -80,8 +87,10 @@ class WorkingCopy:
     ) -> None:
         self.is_written = self._is_in_doubt = False
         self.holds: set[object] = set()
-        self.slow_queries: set[Pin] = set()
+        self.slow_queries: set[Stoppable] = set()
+        self.outside_readers: set[Stoppable] = set()
         self._has_checkpoints: bool | None = None
+        self._patience = _LOCK_MILLISECONDS  # the default of `sqlite3`
         self.writing, self._reading = threading.Lock(), threading.RLock()
         self._writing_thread: int | None = None
         self.refused_thread: str | None = None
@@ -171,7 +180,7 @@ class WorkingCopy:
     def close(self, *, deletes: bool = True) -> None:
         if not deletes:
             self._deletion.pop_all()
-        self._stop_slow_queries()
+        _stop(self.slow_queries | self.outside_readers)
         if self._is_abandoned:
             return
         if self._writing_thread is not None:
@@ -211,7 +220,7 @@ class WorkingCopy:
                 if not self.is_held:
                     self.space.give_back()
                 elif self.space.is_wal_filling_disk():
-                    self._stop_slow_queries()
+                    _stop(self.slow_queries)
                 self.space.adapt_to_disk()
 
     @contextmanager
@@ -263,10 +272,6 @@ class WorkingCopy:
                 self.space.give_back()
         return True
 
-    def _stop_slow_queries(self) -> None:
-        for query in self.slow_queries.copy():
-            query.stop()
-
     def end_query(self, reader: Connection) -> None:
         reader.close_cursors()
         failure, reader.failure = reader.failure, None
@@ -279,6 +284,27 @@ class WorkingCopy:
             raise failure
 
     # ---- Transactions
+
+    def begin(self) -> None:
+        """Begin a transaction with SQLite's write lock.
+
+        A reader that races with a commit takes that lock for a moment. A transaction that has already read
+        would not wait for it, but fail with SQLITE_BUSY, which stops the member.
+        """
+        writer = self.writer
+        if self.outside_readers:
+            self._set_patience(_READER_MILLISECONDS)
+            writer.run("begin immediate", tolerates=sqlite3.SQLITE_BUSY)
+            if writer.raw.in_transaction:
+                return
+            _stop(self.outside_readers)
+        self._set_patience(_LOCK_MILLISECONDS)
+        writer.run("begin immediate")
+
+    def _set_patience(self, milliseconds: int) -> None:
+        if milliseconds != self._patience:
+            self.writer.run(f"pragma busy_timeout = {milliseconds}")
+            self._patience = milliseconds
 
     @contextmanager
     def batch(self) -> Iterator[None]:
@@ -303,7 +329,7 @@ class WorkingCopy:
                 self.prepare_for_transaction(allows_checkpoints=not self.is_held)
                 if not (self._is_batch and self._may_share):
                     return self._in_transaction(method, arguments)
-                writer.run("begin")
+                self.begin()
             return self._in_shared_transaction(method, arguments)
 
     def replay[T](self, statements: Callable[[], T], *, migrates: bool) -> T:
@@ -315,7 +341,7 @@ class WorkingCopy:
                 self.prepare_for_transaction(allows_checkpoints=not (self.is_held or migrates))
                 if migrates:
                     self.set_migrating(True)
-                writer.run("begin")
+                self.begin()
             try:
                 if not self._is_reset:
                     writer.run(RESET)
@@ -359,7 +385,7 @@ class WorkingCopy:
 
     def _in_transaction[T](self, method: Callable[..., T], arguments: Sequence[Any]) -> T:
         writer = self.writer
-        writer.run("begin")
+        self.begin()
         try:
             result = self.run_command(method, arguments)
             writer.run("commit")
@@ -470,3 +496,8 @@ class WorkingCopy:
         with self.writing:
             self.writer.run("pragma main.wal_checkpoint(passive)")
         self.give_space_back()
+
+
+def _stop(readers: set[Stoppable]) -> None:
+    for each in readers.copy():
+        each.stop()
