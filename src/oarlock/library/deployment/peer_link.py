@@ -131,5 +131,6 @@ class PeerLink(Link):
     def abort(self) -> None:
         """End the link without waiting. Its session expires."""
         self._staying.cancel()
+        self._acknowledger.close()
         if self.session is not None:
             self.session._keeping_alive.cancel()

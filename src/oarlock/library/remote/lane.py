@@ -26,6 +26,7 @@ from oarlock.host.clock import monotonic, suspended
 from oarlock.host.concurrency.relay import relay
 from oarlock.library.access import claiming
 from oarlock.library.exactly_once import Attempts, attempt_seconds
+from oarlock.library.remote.acknowledger import TIMEOUT, Acknowledger
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.link import Link
 from oarlock.library.remote.messages import (
@@ -39,7 +40,7 @@ from oarlock.library.remote.protocol.caller import TRUSTED_SECONDS, Caller
 from oarlock.library.remote.protocol.conversation import SILENCE_SECONDS, Conversation, Deadlines
 from oarlock.library.remote.protocol.failover import Superseded
 from oarlock.library.remote.protocol.seen import View
-from oarlock.machine.built_in.sessions import encode_keep_alive
+from oarlock.machine.built_in.sessions import ACKNOWLEDGMENT, encode_keep_alive
 from oarlock.machine.values.calls import encode_in_session
 
 _CHECK_SECONDS = 0.1
@@ -202,12 +203,22 @@ class Serials:
 
     def __init__(self, id_: int) -> None:
         self.id = id_
-        self._serial = 0
+        self._serial = self._reserved = 0
 
     def number(self, command: bytes) -> bytes:
         """Return a command with the next serial number. Once it is applied, no earlier one can be."""
         self._serial = serial = self._serial + 1
         return encode_in_session(command, self.id, serial, serial)
+
+    def reserve(self) -> None:
+        """Keep the next number for the acknowledgment of a command that has just been answered."""
+        self._serial += 1
+        self._reserved = self._serial
+
+    def acknowledgment(self) -> bytes:
+        """Return that acknowledgment, which any thread may send at any time: it voids no later command."""
+        serial = self._reserved
+        return encode_in_session(ACKNOWLEDGMENT, self.id, serial, serial)
 
 
 class Lane(Caller[BlockingChannel, Serials]):
@@ -230,6 +241,7 @@ class Lane(Caller[BlockingChannel, Serials]):
         self._backoff = backoff
         self._is_pool_transferring = is_transferring
         self._current: bytes | None = None
+        self.acknowledger = Acknowledger(link.loop, self._acknowledge)
 
     def elapsed(self) -> float:
         return monotonic() + suspended()
@@ -375,6 +387,21 @@ class Lane(Caller[BlockingChannel, Serials]):
     ) -> Awaitable[object]:
         self.unfinished = self._current
         return super()._exchange(connection, request, deadlines)
+
+    def finish(self, outcome: bytes | BaseException) -> None:
+        """Note that a call has got its answer. Only a command is `unfinished` until then."""
+        if self.unfinished is not None and (session := self.session) is not None:
+            session.reserve()
+            if isinstance(outcome, bytes):
+                self.acknowledger.note_result(len(outcome), is_only=True)
+            else:
+                self.acknowledger.note_error(outcome)
+        self.unfinished = None
+
+    async def _acknowledge(self) -> None:
+        """Acknowledge the latest result through the link, on its loop. This needs no turn."""
+        if (session := self.session) is not None:
+            await self._link.send(session.acknowledgment(), TIMEOUT)
 
     async def keep_alive(self, timeout: float) -> None:
         """Renew the session through the link, on its loop. This needs no turn. Raises like `send`."""

@@ -19,6 +19,7 @@ from oarlock.host.clock import suspended
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.library.access import CLOSED, claiming
 from oarlock.library.changes import StateChange
+from oarlock.library.remote.acknowledger import TIMEOUT, Acknowledger
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.failures import Failure, FindClass
 from oarlock.library.remote.line import Line
@@ -27,7 +28,7 @@ from oarlock.library.remote.protocol.caller import SESSION_SECONDS, Caller
 from oarlock.library.remote.protocol.conversation import Deadlines
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.session import Session
-from oarlock.machine.built_in.sessions import encode_close
+from oarlock.machine.built_in.sessions import ACKNOWLEDGMENT, encode_close
 from oarlock.machine.values.calls import decode_call
 
 _log = logging.getLogger("oarlock.library")
@@ -70,6 +71,9 @@ class Link(Caller[Channel, Session[Any]]):
         """This future is done while a connection is usable, or once connecting has failed permanently."""
         self._line = Line(self._may_send_commands)
         self._schema_turn = asyncio.Lock()
+        self._acknowledger = Acknowledger(loop, self._acknowledge)
+        self._begun = self._ended = 0
+        """How many calls of `submit` have begun, and how many have ended."""
         self._staying = loop.create_task(self._stay_connected())
 
     @abstractmethod
@@ -112,6 +116,7 @@ class Link(Caller[Channel, Session[Any]]):
             await self.close()
 
     async def _close(self) -> None:
+        self._acknowledger.close()
         if self.session is not None:
             await self.session.leave()
         if self.is_connected:  # Short-lived clients, such as cron jobs, must not use up the sessions.
@@ -177,16 +182,26 @@ class Link(Caller[Channel, Session[Any]]):
     async def submit(
         self, command: bytes, timeout: float, deadline: float, begun: Awaitable[bytes] | None = None
     ) -> bytes:
-        earlier = self.unanswered
+        earlier, ended_before = self.unanswered, self._ended
+        self._begun += 1
         try:
             result = await super().submit(command, timeout, deadline, begun)
-        except (RequestError, asyncio.CancelledError) as error:
-            if isinstance(error, asyncio.CancelledError) or error.outcome_unknown:
+        except (OarlockError, asyncio.CancelledError) as error:
+            is_cancelled = isinstance(error, asyncio.CancelledError)
+            if is_cancelled or (isinstance(error, RequestError) and error.outcome_unknown):
                 self.unanswered = object()
+            self._acknowledger.note_error(error)
             raise
+        finally:
+            self._ended += 1
         if self.unanswered is earlier:
             self.unanswered = None
+        self._acknowledger.note_result(len(result), is_only=self._begun == ended_before + 1)
         return result
+
+    async def _acknowledge(self) -> None:
+        if self.session is not None:
+            await self._run(self.session, ACKNOWLEDGMENT, TIMEOUT, self.time() + TIMEOUT)
 
     def trusted_session(self) -> Session[Any] | None:
         return None if self._in_line else self._usable_session()

@@ -106,12 +106,12 @@ class Pool:
             except (OarlockError, Detour) as error:
                 turn.claim = None  # Its caller knows what has happened.
                 if not (isinstance(error, RequestError) and error.outcome_unknown):
-                    lane.unfinished = None
+                    lane.finish(error)
                 self._give_back(turn)
                 raise
             if turn.claim is not None:
                 turn.claim.result = result
-            lane.unfinished = None
+            lane.finish(result)
             self._give_back(turn)
             return result
         except BaseException:
@@ -176,7 +176,8 @@ class Pool:
         self._is_closed = True
         if self._sweeping is not None:
             self._sweeping.cancel()
-        for place in range(len(self._lanes)):
+        for place, lane in enumerate(self._lanes):
+            lane.acknowledger.close()
             if self._take(place, turn := _Turn(monotonic())) is not None:
                 self._give_back(turn)
 
@@ -188,7 +189,7 @@ class Pool:
         async def finish() -> bytes:
             try:
                 result = await Attempts(seconds, monotonic() + seconds).run(send, self._link)
-                lane.unfinished = None
+                lane.finish(result)
                 return result
             finally:
                 turn.claim = None
@@ -209,6 +210,7 @@ class Pool:
                 self._tidy(lane, is_first=not place)
                 self._give_back(turn)
             elif (owner := self._turns.get(place)) is not None and now > owner.deadline + SESSION_SECONDS:
+                self._lanes[place].acknowledger.close()
                 self._lanes[place] = self._new_lane()  # A second exception has hit its caller.
                 self._turns.pop(place, None)
 

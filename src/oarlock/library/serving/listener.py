@@ -40,9 +40,9 @@ from oarlock.library.serving.frontend import Frontend
 from oarlock.library.serving.opened_sessions import OpenedSessions
 from oarlock.library.serving.service import Service
 from oarlock.library.versions.rollout import MIGRATING
-from oarlock.machine.built_in.sessions import SESSIONS_MAX
+from oarlock.machine.built_in.sessions import SESSIONS_MAX, encode_close
 from oarlock.machine.levels import LEVEL
-from oarlock.machine.values.calls import Call
+from oarlock.machine.values.calls import Call, decode_call
 from oarlock.node.history import logged_id
 from oarlock.raft import NodeId
 from oarlock.runtime.peer_messages import send, subscribe
@@ -58,6 +58,8 @@ SESSIONS_PER_HOST_MAX, SESSIONS_PER_CONNECTION_MAX = 2_000, 64
 OPTIONAL_SESSIONS_BELOW = SESSIONS_MAX // 4
 """An optional connection opens a session only while the cluster has fewer. Optional connections and their
 sessions are also counted apart against the limits above, so that they take nothing from ordinary ones."""
+_TICK, _TICK_SECONDS = encode_close(0), 1.0
+"""A command that only brings the cluster's time into the state, and the least time between two of them."""
 GREETINGS_MAX = 1_000
 """Limit on unauthenticated connections. Above the limit, the oldest such connection is closed."""
 GREETING_SECONDS = 10.0
@@ -99,6 +101,9 @@ class _Sessions:
         self.ids = list(filter(exists, self.ids))
         return len(self.ids) + self.opening
 
+    def is_full(self, exists: Callable[[int], bool]) -> bool:
+        return len(self.ids) + self.opening >= self.limit and self.prune(exists) >= self.limit
+
 
 class RemoteService(Service):
     """Serves the remote clients of one member. `run` has to run in the background.
@@ -132,6 +137,7 @@ class RemoteService(Service):
         self._optional: dict[Connection, None] = {}
         self._sessions: dict[Connection | _Host, _Sessions] = {}
         self._opened = OpenedSessions(frontend)
+        self._may_tick_at = 0.0
         self._opening = 0
         self._complained_at = -_COMPLAINT_SECONDS
         subscribe(frontend.runtime, Serving, self._learn)
@@ -303,18 +309,19 @@ class RemoteService(Service):
         self._opened.note(call)
 
     async def open_session(self, connection: Connection, call: Call, data: bytes, timeout: float) -> bytes:
+        quotas = (
+            self._sessions.setdefault(connection, _Sessions(SESSIONS_PER_CONNECTION_MAX)),
+            self._sessions.setdefault(_host_of(connection), _Sessions(SESSIONS_PER_HOST_MAX)),
+        )
+        if any(each.is_full(self._opened.is_open) for each in quotas):
+            await self._expire_sessions(timeout)
         sessions = self.frontend.machine.session_count + self._opening
         if connection.optional and sessions >= OPTIONAL_SESSIONS_BELOW:
             raise Busy(
                 f"the cluster has {sessions} open sessions, and keeps the rest for ordinary connections"
             )
-        quotas = (
-            self._sessions.setdefault(connection, _Sessions(SESSIONS_PER_CONNECTION_MAX)),
-            self._sessions.setdefault(_host_of(connection), _Sessions(SESSIONS_PER_HOST_MAX)),
-        )
         for quota, who in zip(quotas, ("client", "host"), strict=True):
-            full = len(quota.ids) + quota.opening >= quota.limit
-            if full and quota.prune(self._opened.is_open) >= quota.limit:
+            if quota.is_full(self._opened.is_open):
                 raise Busy(
                     f"this {who} has {quota.limit} open sessions: close some, or wait until they expire"
                 )
@@ -336,6 +343,13 @@ class RemoteService(Service):
 
         opening.add_done_callback(count)
         return await shielded(opening)
+
+    async def _expire_sessions(self, timeout: float) -> None:
+        """Log a command, because sessions only expire with one, and the refused clients may be the last."""
+        if self._loop.time() >= self._may_tick_at:
+            self._may_tick_at = self._loop.time() + _TICK_SECONDS
+            with suppress(RequestError):
+                await self.frontend.send(decode_call(_TICK), _TICK, min(timeout / 2, _TICK_SECONDS))
 
     # ---- Heartbeats
 

@@ -86,6 +86,12 @@ _content_checksum = lru_cache(maxsize=256)(unordered)
 _REFUSAL = "too many results wait to be acknowledged by clients: the command was not executed"
 _encode = msgspec.msgpack.Encoder().encode
 
+ACKNOWLEDGMENT = _encode(("oarlock/locks.release", ("oarlock/acknowledgment", "")))
+"""A command that does nothing, for a client that only wants to raise `lowest`, which a keepalive cannot.
+
+It releases a lock that nobody has, so every class and every release knows it.
+"""
+
 # Kinds of outcomes. These values are stored, so they never change.
 VALUE = 0
 FAILED = 1
