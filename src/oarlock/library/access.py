@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 NOT_STARTED = "the replica was not started: use `async with`"
 CLOSED = "the client or the replica was closed"
+REQUEST_BYTES_MAX = 16 << 20
+"""Limits each request of a remote client, and separately a connection's long polls and its other requests."""
 WRITE_SECONDS = 3600.0
 """Default timeout for a snapshot or a backup."""
 
@@ -144,7 +146,7 @@ class Access(ABC):
     may_block_loops = False
     """Whether blocking calls are allowed in a thread that runs an event loop, as Celery's users expect."""
     command_bytes_max = 0
-    """The limit on the size of a command if encoding it blocks the member; otherwise 0."""
+    """The member's limit on the size of a command, or that on a request if the member `is_elsewhere`."""
 
     def __init__(self) -> None:
         self.submitted: dict[str, dict[object, KnownCommand]] = {}

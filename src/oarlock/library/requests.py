@@ -259,7 +259,8 @@ class Requests[M: StateMachine | Machine]:
                 show(left)
         """
         machine, prefix, method = locate(self.machine, self._prefix, query)
-        call = encode_query(machine, method, args, kwargs, prefix=prefix)
+        bytes_max = self._access.command_bytes_max if self._access.is_elsewhere else 0
+        call = encode_query(machine, method, args, kwargs, prefix=prefix, bytes_max=bytes_max)
         return QueryWatch(self._access, call, self._access.variables.for_watch(machine, method))
 
     def lock(self, name: str, *, ttl: Duration = 30.0, timeout: Duration | None = None) -> ReplicaLock:

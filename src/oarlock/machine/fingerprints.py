@@ -16,6 +16,7 @@ from zlib import crc32
 
 import msgspec
 
+from oarlock.machine.encoding.encoders import guarded
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.encoding.renames import in_sorted_encoding, with_stored_names
 from oarlock.machine.encoding.type_tree import Tree
@@ -26,7 +27,9 @@ REMEMBERED = 1 << 16
 SUM_BYTES = 4
 _VALUE_BITS = 24
 _VALUE = (1 << _VALUE_BITS) - 1
-_encode_sorted = msgspec.msgpack.Encoder(order="deterministic").encode
+_SORTING = msgspec.msgpack.Encoder(order="deterministic")
+_encode_sorted, _encode_sorted_into = guarded(_SORTING), _SORTING.encode_into
+_BUFFER_BYTES_MAX = 1 << 16
 
 
 def shape_bits(shape: int) -> int:
@@ -44,6 +47,8 @@ class Fingerprints:
         self._sums = array("I", bytes(4 * REMEMBERED))
         self._names = [""] * REMEMBERED
         self._first = 1
+        self._buffer = bytearray()
+        """Takes the encoding of one small result after the other, which saves allocations."""
         self.last = 0
         """The last index covered."""
 
@@ -60,10 +65,14 @@ class Fingerprints:
         if index != self.last + 1:
             self.reach(index - 1)
         try:
-            value = crc32(_encode_sorted(result))
-        except MemoryError:
-            raise
-        except Exception:
+            _encode_sorted_into(result, buffer := self._buffer)
+            value = crc32(buffer)
+            if len(buffer) > _BUFFER_BYTES_MAX:
+                self._buffer = bytearray()
+        except Exception as error:
+            self._buffer = buffer = bytearray()  # A failure leaves a buffer in an unspecified state.
+            if isinstance(error, MemoryError):
+                raise
             value = _unsortable(result)
         place = index % REMEMBERED
         self._sums[place] = value & _VALUE | shape

@@ -1,5 +1,6 @@
 """The short way for calls with models has the same bytes and values as the general one."""
 
+import tracemalloc
 from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -11,6 +12,7 @@ from hypothesis import strategies as st
 
 import oarlock
 from oarlock.machine.levels import LEVEL
+from oarlock.machine.values import model_calls
 from oarlock.machine.values.calls import MethodSignature, decode_call, encode_in_session
 from oarlock.machine.values.usual_calls import UsualCalls, with_stamp
 
@@ -98,3 +100,18 @@ def test_whatever_is_recognized_means_the_same_in_two_steps(call, start, removed
     if (found := USUAL.decode(data, LEVEL)) is not None:
         assert not decode_call(data).session
         assert described(found[1]) == described(GENERAL.logged_arguments(decode_call(data), LEVEL))
+
+
+def test_the_copies_of_small_calls_with_many_models_are_limited_by_their_memory(monkeypatch) -> None:
+    monkeypatch.setattr(model_calls, "_MEMORY_MAX", 1 << 20)
+    (spec, usual), order = busy_member(), Order(lines=[Line(count=1, due=None) for _ in range(100)])
+    tracemalloc.start()
+    try:
+        for weight in range(60):
+            call = spec.encode("", (float(weight), order), {})
+        assert tracemalloc.get_traced_memory()[1] < 1.2 * (1 << 20)
+    finally:
+        tracemalloc.stop()
+    before = spec._model_calls._memory
+    assert usual.decode(call, LEVEL)
+    assert spec._model_calls._memory < before

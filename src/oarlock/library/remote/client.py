@@ -18,6 +18,7 @@ from oarlock.library.remote.failover import FailoverLink
 from oarlock.library.remote.failures import known_to
 from oarlock.library.remote.interface import Interface
 from oarlock.library.remote.messages import (
+    REQUEST_BYTES_MAX,
     GetConfiguration,
     decode_configuration,
 )
@@ -36,6 +37,8 @@ from_environment: WeakSet[RemoteAccess] = WeakSet()
 
 class RemoteAccess(LinkAccess[FailoverLink]):
     """Provides access to a cluster through any member that is reachable over TCP."""
+
+    command_bytes_max = REQUEST_BYTES_MAX
 
     def __init__(self, interface: Interface, endpoints: Endpoints, timeout: float) -> None:
         super().__init__(interface, timeout)

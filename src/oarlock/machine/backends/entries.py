@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from oarlock.errors import IncompatibleCode
+from oarlock.machine.encoding.encoders import encode_msgpack
 
 EXECUTED, FRAGMENT = "oarlock/executed", "oarlock/fragment"
 _encode = msgspec.msgpack.encode
@@ -98,7 +99,7 @@ _decode_fragment = msgspec.msgpack.Decoder(tuple[str, tuple[int, bytes]]).decode
 
 
 def encode_executed(entry: Executed) -> bytes:
-    return _encode((EXECUTED, entry))
+    return encode_msgpack((EXECUTED, entry))
 
 
 def decode_executed(command: bytes) -> Executed:

@@ -8,6 +8,7 @@ Other modules find out what has changed on the way. `graph` compares an object w
 records as `columns`. It ignores `facilities`, such as metrics. `losses` searches a decoded value for all that
 was stored, with `places`, `spelling` and `converters`. `unordered_checksum` lets members compare encodings.
 
+`encoders` cannot crash for lack of memory, and `bounded_encoding` stops at a limit.
 `exactness` proves that most values survive, with `model_types` for Pydantic, so that they need no comparison.
 `incremental` lets a thread encode a large battery while commands change it.
 """

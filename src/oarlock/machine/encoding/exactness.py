@@ -32,6 +32,7 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.machine.encoding.atoms import ATOMS, FLOAT_INTEGER_MAX
 from oarlock.machine.encoding.columns import ROWS_MIN
 from oarlock.machine.encoding.details import Details, add_keys, unset_fields, zone_of
+from oarlock.machine.encoding.encoders import guarded
 from oarlock.machine.encoding.graph import OBJECT, attributes, caches_of, layout
 from oarlock.machine.encoding.model_types import dump_exact, load_exact, model_type
 from oarlock.machine.encoding.records import Style
@@ -45,7 +46,7 @@ _UNTYPED_DEPTH_MAX = 12
 """Deeper values are compared. This also ends the pass over a value that contains itself."""
 _own = attrgetter("__dict__")
 
-encode_exact = msgspec.msgpack.Encoder(enc_hook=dump_exact).encode
+encode_exact = guarded(msgspec.msgpack.Encoder(enc_hook=dump_exact))
 """Like `encode_value`, for an exact value."""
 
 

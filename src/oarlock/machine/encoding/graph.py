@@ -29,6 +29,7 @@ import msgspec
 
 from oarlock.machine.encoding.atoms import ATOMS
 from oarlock.machine.encoding.columns import ROWS_MIN, as_columns
+from oarlock.machine.encoding.encoders import encode_msgpack
 from oarlock.machine.encoding.facilities import facility_of
 from oarlock.machine.encoding.former_names import by_former_names
 from oarlock.machine.encoding.incremental import CopyOnWriteMachine, is_incremental, own_attributes
@@ -52,7 +53,6 @@ _EXACT = ATOMS - {float}
 _INTEGER = re.compile(r"-?[0-9]{1,18}")
 _COLUMNS_MAX = 1000
 """Checksums are sent to all members. Only a state whose attribute names are data has more columns."""
-_encode = msgspec.msgpack.Encoder().encode
 _extra, _private = operator.attrgetter("__pydantic_extra__"), operator.attrgetter("__pydantic_private__")
 
 type Token = Callable[[Any], Any]
@@ -594,8 +594,9 @@ class Checksums:
     def _feed(self, path: str, place: int, plain: list[Any]) -> None:
         if not plain:
             return
+        header_bytes = 1 if len(plain) < 16 else 3 if len(plain) < 1 << 16 else 5
         try:
-            data = memoryview(_encode(plain))[1 if len(plain) < 16 else 3 if len(plain) < 1 << 16 else 5 :]
+            data = memoryview(encode_msgpack(plain))[header_bytes:]
         except OverflowError, ValueError:
             data = memoryview(b"".join(map(_encode_any, plain)))
         self._streams[path, place] = crc32(data, self._streams.get((path, place), place))
@@ -614,9 +615,9 @@ def _columns_of_records(records: list[Any]) -> dict[str, list[Any]]:
 
 def _encode_any(plain: Any) -> bytes:
     try:
-        return _encode(plain)
+        return encode_msgpack(plain)
     except OverflowError, ValueError:  # a huge integer, or a lone surrogate
-        return _encode(hex(plain) if type(plain) is int else ascii(plain))
+        return encode_msgpack(hex(plain) if type(plain) is int else ascii(plain))
 
 
 def _are_distinct_strings(items: Any) -> bool:

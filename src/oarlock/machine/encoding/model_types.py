@@ -12,8 +12,7 @@ from decimal import Decimal
 from typing import Any, Literal, cast
 from uuid import UUID
 
-import msgspec
-
+from oarlock.machine.encoding.encoders import encode_json
 from oarlock.machine.encoding.pydantic_models import overrides
 from oarlock.machine.encoding.records import Record, Style
 from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
@@ -71,7 +70,7 @@ def load_exact(cls: Any, fields: Any) -> Any:
     """Like `from_fields`, for a part of an exact value."""
     if cls is object:
         return fields
-    return cls.__pydantic_validator__.validate_json(msgspec.json.encode(fields), by_alias=False, by_name=True)
+    return cls.__pydantic_validator__.validate_json(encode_json(fields), by_alias=False, by_name=True)
 
 
 def _is_harmless(options: dict[str, Any]) -> bool:

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from oarlock.machine.encoding.encoders import encode_json, guarded
 from oarlock.machine.encoding.model_fields import metadata_of
 from oarlock.machine.encoding.non_finite import is_spelling, spelled
 from oarlock.machine.encoding.table_models import (
@@ -93,7 +94,7 @@ def fields_of(value: Any) -> Any:
     return spelled(fields) if is_spelling() else fields
 
 
-encode_value = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
+encode_value = guarded(msgspec.msgpack.Encoder(enc_hook=fields_of))
 """Encodes a value, which may contain models, as MessagePack."""
 
 
@@ -105,7 +106,7 @@ def from_fields(kind: Any, value: Any) -> Any:
         return value
     # Go through JSON: strict models accept dates and decimals as strings only in JSON mode.
     try:
-        text = msgspec.json.encode(value)
+        text = encode_json(value)
         if not _is_ordinary(kind):
             return with_typed_fields(kind.model_validate_json(text, by_alias=False, by_name=True))
         model = kind.__pydantic_validator__.validate_json(text, by_alias=False, by_name=True)
@@ -200,7 +201,7 @@ def read_field(tree: Any, plain: Any, model: Any) -> Any:
         config: Any = {key: each for key, each in model.model_config.items() if key in _ENCODING_OPTIONS}
         tree.memo["adapter", model] = pydantic.TypeAdapter(wrapped, config=config)
     adapter = tree.memo["adapter", model]
-    return adapter.validate_json(msgspec.json.encode([plain]), by_alias=False, by_name=True)[0]
+    return adapter.validate_json(encode_json([plain]), by_alias=False, by_name=True)[0]
 
 
 _ENCODING_OPTIONS = ("arbitrary_types_allowed", "use_enum_values", "val_json_bytes", "val_temporal_unit")

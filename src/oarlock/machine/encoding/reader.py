@@ -378,6 +378,8 @@ def _only_derives(tree: Tree, value: Any, built: Collection[str], plain: Collect
             again = tree.record.build(objects, verbatim=True, resets=False)
         first, second = tree.record.read(value), tree.record.read(again)
         return all(is_equal(folded(each), folded(second[key])) for key, each in first.items())
+    except MemoryError:
+        raise
     except Exception:  # A validator can raise anything.
         return False
 

@@ -17,6 +17,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.encoding.columns import ROWS_MIN, as_columns
+from oarlock.machine.encoding.encoders import encode_msgpack
 from oarlock.machine.encoding.pydantic_models import encode_value
 
 Defaults = dict[str, list[int]]
@@ -103,7 +104,7 @@ class _Checksummer(NamedTuple):
     optional: Defaults
 
     def of(self, value: Any) -> int:
-        return crc32(_encode(self._reduced(value)))
+        return crc32(encode_msgpack(self._reduced(value)))
 
     def decode(self, encoded: bytes | msgspec.Raw) -> Any:
         """Decode a value. For a large container, return only its checksum."""

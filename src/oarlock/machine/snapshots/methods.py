@@ -18,6 +18,7 @@ from oarlock.machine.annotations import signature_of
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.encoding.codec import Codec, with_text_dates
 from oarlock.machine.encoding.details import details_of, with_details
+from oarlock.machine.encoding.encoders import guarded
 from oarlock.machine.encoding.equality import is_equal
 from oarlock.machine.encoding.graph import caches_of, children, reachable
 from oarlock.machine.encoding.incremental import is_incremental, own_attributes
@@ -111,7 +112,7 @@ class SnapshotMethods:
         """The model classes already checked for the current snapshot."""
         self.stores_members = True
         """Whether the current snapshot can restore an enum member in the place of its value."""
-        self._encode = msgspec.msgpack.Encoder(enc_hook=self._fields_of).encode
+        self._encode = guarded(msgspec.msgpack.Encoder(enc_hook=self._fields_of))
         parts = parts_of(machine) if isinstance(machine, Parts) and derived is None else {}
         self.parts = {
             name: SnapshotMethods(part, f"{path}.{name}".lstrip("."), self.declared)

@@ -685,14 +685,15 @@ def encode_query(
     kwargs: dict[str, Any],
     *,
     prefix: str = "",
+    bytes_max: int = 0,
 ) -> bytes:
-    """Encode a query call for a remote member. See `encode_call`."""
+    """Encode a query call for a remote member. See `encode_call` and `MethodSignature.encode`."""
     _check_kind(function, "query")
     spec = spec_of(function, machine)
     # The member finds the query by its name, and an override may list the keywords in another order.
     if spec.keywords and kind_of(override := getattr(type(machine), spec.name, None)) == "query":
         spec = spec_of(cast(Callable[..., Any], override), machine)
-    return spec.encode(prefix, args, kwargs)
+    return spec.encode(prefix, args, kwargs, bytes_max)
 
 
 def encode_in_session(call: bytes, session: int, serial: int, lowest: int) -> bytes:

@@ -21,10 +21,12 @@ from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.encoding.atoms import ATOMS, atoms_in
+from oarlock.machine.encoding.bounded_encoding import bounded
 from oarlock.machine.encoding.codec import Codec, with_text_dates
 from oarlock.machine.encoding.details import Details, details_of, with_details
 from oarlock.machine.encoding.exactness import Exactness, encode_exact
 from oarlock.machine.encoding.graph import Comparison, is_plainly_equal
+from oarlock.machine.encoding.model_types import dump_exact
 from oarlock.machine.encoding.pydantic_models import Incomplete, encode_value
 from oarlock.machine.encoding.reader import Reader
 from oarlock.machine.encoding.round_trip import may_lose_zones
@@ -43,6 +45,7 @@ ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.E
 _PLAIN_RECORD = "copy its fields into a plain record, such as a dataclass"
 _QUICK_ITEMS_MAX = 4096
 """An exact value with this many items passes too quickly to cost a member its leadership."""
+_encode_exact_within = bounded(dump_exact)
 
 
 class Boundary(enum.Enum):
@@ -83,6 +86,8 @@ class Passed(msgspec.Struct, frozen=True):
     """Whether a result has to be read with `Codec.rebuild`."""
     is_exact: bool = False
     """Whether the value was proven exact, so that it has no further details."""
+    objects: int = 0
+    """The number of records and mutable containers in an exact value."""
 
 
 class Gate:
@@ -147,7 +152,7 @@ class Gate:
         Args:
             plain: The plain encoding of the value, if it is known.
             decodes: If False, `Passed.received` may be missing, and only the receiver checks constraints.
-            bytes_max: Unless it is 0, a larger value is not decoded, and one with many items is not encoded.
+            bytes_max: Unless it is 0, encoding stops at this size, and never begins for many items.
         """
         if self._is_exempt is None or self.codec.is_extended:
             return None
@@ -156,15 +161,15 @@ class Gate:
         if plain and not (decodes or proof.has_offsets):
             return Passed(plain, None, proof.details, is_exact=True)
         try:
-            encoded = with_text_dates(value) if proof.has_offsets else plain or encode_exact(value)
-            if 0 < bytes_max < len(encoded):
+            if bytes_max and not (plain := _encode_exact_within(value, bytes_max) or b""):
                 return None
+            encoded = with_text_dates(value) if proof.has_offsets else plain or encode_exact(value)
             received = self.validated(self.exactness.decode(encoded))
         except (*ENCODE_ERRORS, *DECODE_ERRORS):
             return None
         if proof.details is not None:
             received = with_details(received, proof.details)
-        return Passed(encoded, received, proof.details, is_exact=True)
+        return Passed(encoded, received, proof.details, is_exact=True, objects=len(proof.objects))
 
     def pass_inexact(self, value: Any) -> Passed:
         """Like `pass_`, without the attempt to prove the value exact."""

@@ -28,6 +28,8 @@ from oarlock.machine.values.gate import Passed
 
 _KEPT_MAX, _KEPT_BYTES_MAX = 2048, 2048
 """The number of calls whose arguments wait to be applied, and the size of each."""
+_MEMORY_MAX, _MEMORY_PER_OBJECT, _MEMORY_PER_BYTE = 32 << 20, 500, 24
+"""The memory for those arguments, and how it is estimated. A model can have a hundred times its encoding."""
 _LAST_FIELDS = 0, False, True
 TAIL = encode_value(_LAST_FIELDS)[1:]
 _DETAILS: Any = list[Details | None] | None
@@ -42,30 +44,35 @@ class ModelCalls:
         self._decode_arguments = msgpack_decoder(arguments, load_exact).decode
         self._described = 0, 0, 0, defaults, shape
         self._middle = encode_value(self._described)[1:]
-        self._kept: dict[bytes, list[Any]] = {}
-        """The arguments by their call, without the header and the tail, which a stamp changes."""
+        self._kept: dict[bytes, tuple[list[Any], int]] = {}
+        """The arguments and their memory by call, without the header and the tail, which a stamp changes."""
+        self._memory = 0
         self._room = 0
         """How many more calls may be kept. Only `decode` makes room, so a mere client keeps nothing."""
 
     def encode(self, name: str, passed: list[Passed]) -> bytes:
         """Encode a call, or return b"" unless all its arguments are exact, which also limits their depth."""
-        raw, details, received = [], [], []
+        raw, details, received, objects = [], [], [], 0
         for each in passed:
             if not each.is_exact and type(each.received) not in ATOMS:
                 return b""
             raw.append(Raw(each.encoded))
             details.append(each.details)
             received.append(each.received)
+            objects += each.objects
         data = encode_value((name, raw, *self._described, details if any(details) else None, *_LAST_FIELDS))
-        self._keep(data, received)
+        self._keep(data, received, objects * _MEMORY_PER_OBJECT + len(data) * _MEMORY_PER_BYTE)
         return data
 
-    def _keep(self, data: bytes, arguments: list[Any]) -> None:
+    def _keep(self, data: bytes, arguments: list[Any], memory: int) -> None:
         if self._room > 0 and len(data) <= _KEPT_BYTES_MAX:
-            if len(self._kept) >= _KEPT_MAX:  # Some calls are never applied, or in another form.
+            # Some calls are never applied, or in another form.
+            if len(self._kept) >= _KEPT_MAX or self._memory + memory > _MEMORY_MAX:
                 self._kept.clear()
+                self._memory = 0
             self._room -= 1
-            self._kept[data[1 : -len(TAIL)]] = arguments
+            if self._kept.setdefault(data[1 : -len(TAIL)], kept := (arguments, memory)) is kept:
+                self._memory += memory
 
     def decode(self, data: bytes, start: int, tail: bytes) -> list[Any] | None:
         """Return the arguments that begin at an offset, or None. Raises for what is no valid call.
@@ -75,7 +82,8 @@ class ModelCalls:
         """
         self._room, last = _KEPT_MAX, -len(tail)
         if self._kept and (kept := self._kept.pop(data[1:last], None)) is not None:
-            return kept
+            self._memory -= kept[1]
+            return kept[0]
         # If the middle is found in a wrong place, the bytes before it or after it do not decode.
         if (end := data.rfind(self._middle, start, last)) < 0:
             return None

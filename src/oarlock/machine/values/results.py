@@ -175,6 +175,8 @@ class Results:
         """Raise `Rejected` if a result would change, after a validator or the comparison has failed."""
         try:
             received = self._decode_plain(self.encode(result))
+        except MemoryError:
+            raise
         except Exception:  # It was a validator, which will also fail for the caller.
             return
         self.gate.check_fields(result, received)
@@ -183,9 +185,13 @@ class Results:
         """Return an encoding without tags in which annotated datetimes keep their offsets."""
         compare, decode = self._compare_zones, self._codec.decode_untagged
         if compare is not None and may_lose_zones(plain) and not self._codec.is_extended:
-            with suppress(Exception):  # The caller's own decoding reports it.
+            try:
                 if compare(result, decode(plain)):
                     return with_zones(result, plain, decode, compare) or plain
+            except MemoryError:
+                raise  # Members with more memory would keep another result.
+            except Exception:
+                pass  # The caller's own decoding reports it.
         return plain
 
     def comparable(self, result: Any) -> Any:

@@ -1,55 +1,68 @@
-"""Refuses the arguments of a command that is far too large, before they are checked or converted.
+"""Refuses arguments and values that are far too large, before they are checked or converted.
 
 Checking a record takes ten to a hundred times as long as writing it. In a member's own process, that time
-blocks the member, which can cost it the leadership. The exact size is only known after the check, so
-`Admission` decides about all commands that are nearer to the limit.
+blocks the member, which can cost it the leadership. And a value that repeats one object can have an encoding
+that fills the memory. The exact size is only known after the check, so `Admission` or the connection decides
+about all calls that are nearer to the limit.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable
 from typing import Any
 
-from msgspec.msgpack import Encoder
-
 from oarlock.errors import UsageError
-from oarlock.machine.encoding.bounded_encoding import encode_within
-from oarlock.machine.encoding.pydantic_models import written_names
+from oarlock.machine.encoding.bounded_encoding import bounded, encode_within
+from oarlock.machine.encoding.pydantic_models import fields_of, written_names
 
 _SLACK = 2
 """How many times larger than its encoding an argument may be, as when conversions drop a part of it."""
+UNLESS_CIRCULAR = ", unless an object in it contains itself"
 
 
-def _written_fields(unknown: object) -> dict[str, Any] | None:
+def _written_fields(unknown: Any) -> Any:
     """Return a model's fields, without cached properties and excluded fields, which may lead back to it."""
     cls: type = type(unknown)
+    if isinstance(unknown, deque):
+        return list(unknown)
+    extra = unknown.__pydantic_extra__ if hasattr(cls, "__pydantic_fields__") else None
     if not (names := written_names(cls)):
-        return None
+        return extra
     values = unknown.__dict__
-    return values if names.issuperset(values) else {name: values.get(name) for name in names}
+    fields = values if names.issuperset(values) else {name: values.get(name) for name in names}
+    return fields | extra if extra else fields
 
 
-_encode_roughly = Encoder(enc_hook=_written_fields).encode
+def _serialized_fields(unknown: Any) -> Any:
+    return list(unknown) if isinstance(unknown, deque) else fields_of(unknown)
+
+
+_encode_roughly = bounded(_written_fields)
 """Runs none of Pydantic's code, and so adds little to a call."""
 
 
-def check_arguments(qualname: str, args: tuple[Any, ...], bytes_max: int, may_be_deep: bool = False) -> None:
-    """Raise `UsageError` if the arguments of a command are far beyond a limit in bytes.
-
-    Args:
-        may_be_deep: Whether their types let them contain themselves. Without a bound, the encoder would write
-            such a value thousands of times.
-    """
+def is_far_beyond(value: Any, bytes_max: int) -> bool:
+    """Whether the encoding of a value is far beyond a limit. Finding that out writes little more than it."""
     bound = _SLACK * bytes_max
     try:
-        rough = encode_within(args, bound, _written_fields) if may_be_deep else _encode_roughly(args)
-        if (rough is not None and len(rough) <= bound) or encode_within(args, bound) is not None:
-            return
+        if _encode_roughly(value, bound) is not None:
+            return False
+        return encode_within(value, bound, _serialized_fields) is None
     except MemoryError:
         raise
     except Exception:  # The gate knows more types, and has better errors for the others.
-        return
-    raise _too_large(qualname, bytes_max, ", unless an object in it contains itself" if may_be_deep else "")
+        return False
+
+
+def check_arguments(qualname: str, args: tuple[Any, ...], bytes_max: int, may_be_deep: bool = False) -> None:
+    """Raise `UsageError` if the arguments of a call are far beyond a limit in bytes.
+
+    Args:
+        may_be_deep: Whether their types let them contain themselves.
+    """
+    if is_far_beyond(args, bytes_max):
+        raise _too_large(qualname, bytes_max, UNLESS_CIRCULAR if may_be_deep else "")
 
 
 def check_json_arguments(qualname: str, texts: Iterable[bytes], bytes_max: int) -> None:
@@ -61,5 +74,5 @@ def check_json_arguments(qualname: str, texts: Iterable[bytes], bytes_max: int) 
 def _too_large(qualname: str, bytes_max: int, doubt: str = "") -> UsageError:
     return UsageError(
         f"{qualname}: the arguments have more than {_SLACK * bytes_max} bytes; the limit is {bytes_max} "
-        f"for one command, so split it{doubt}"
+        f"for one call, so split it{doubt}"
     )

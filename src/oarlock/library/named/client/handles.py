@@ -25,8 +25,9 @@ from typing import (
 )
 
 from oarlock.errors import UsageError
+from oarlock.library.access import REQUEST_BYTES_MAX
 from oarlock.library.durations import Duration, in_seconds
-from oarlock.library.named.client.values import values_of
+from oarlock.library.named.client.values import too_large, values_of
 from oarlock.library.named.state.registry import check_name
 from oarlock.library.named.state.structures import Structures, check_keys
 from oarlock.library.recipes.watch import QueryWatch
@@ -155,6 +156,19 @@ class Handle:
 
     def _encode(self, value: object) -> bytes:
         return self._values.write(value, self.name, self._retired)
+
+    def _encode_all(self, values: Iterable[object]) -> list[bytes]:
+        """Encode the values of one call. They may all be one object, so this stops at the limit."""
+        encoded, size = [], 0
+        for each in map(self._encode, values):
+            if (size := size + len(each)) > REQUEST_BYTES_MAX:
+                raise too_large(f"this call on {self.name!r}")
+            encoded.append(each)
+        return encoded
+
+    def _encode_items(self, items: Mapping[str, object]) -> dict[str, bytes]:
+        pairs = dict(items.items())
+        return dict(zip(pairs, self._encode_all(pairs.values()), strict=True))
 
 
 class Named(Handle):
@@ -302,7 +316,7 @@ class DictCalls[V](KeyCalls):
     @Either
     async def update(self, items: Mapping[str, V]) -> None:
         """Set several values atomically."""
-        encoded = {key: self._encode(value) for key, value in items.items()}
+        encoded = self._encode_items(items)
         for key, value in dict(items).items() if self._values.is_outdated else ():
             await self._check_overwrite(key, value)
         await self._submit(Structures.dict_update, encoded)

@@ -131,7 +131,7 @@ class QueueCalls[V](Named):
     ) -> tuple[list[bytes], list[str | None]]:
         if isinstance(items, str | bytes) or isinstance(keys, str):
             raise UsageError("put_many takes a list of items, and a list of keys, not one string")
-        encoded = list(map(self._encode, items))
+        encoded = self._encode_all(items)
         listed: list[str | None] = [None] * len(encoded) if keys is None else list(keys)
         check_keys(listed, len(encoded))
         return encoded, listed

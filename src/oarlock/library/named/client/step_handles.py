@@ -10,6 +10,7 @@ from typing import Any, Protocol
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.library.access import REQUEST_BYTES_MAX
 from oarlock.library.durations import Duration, in_seconds
 from oarlock.library.named.client.handles import (
     COMMON_METHODS,
@@ -20,6 +21,7 @@ from oarlock.library.named.client.handles import (
     SetCalls,
     as_list,
 )
+from oarlock.library.named.client.values import too_large
 from oarlock.library.named.state.steps import LoggedStep, check_count
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.requests import Requests
@@ -102,6 +104,7 @@ class Plan(msgspec.Struct):
 
     Attributes:
         checks: Raise `WrongVersion` if a step would erase unknown fields. They run before each attempt.
+        size: The bytes of all steps. A member decides about any size that fits into a request.
     """
 
     machine: Structures
@@ -109,6 +112,7 @@ class Plan(msgspec.Struct):
     writes: bool = False
     steps: list[Pending] = []
     checks: list[Callable[[], Awaitable[None]]] = []
+    size: int = 0
 
     def add(
         self, text: str, method: Any, *args: Any, convert: Callable[[Any], Any] | None = None
@@ -118,7 +122,9 @@ class Plan(msgspec.Struct):
             raise UsageError("steps can only be added inside the block of their transaction")
         check_count(len(self.steps) + 1)
         spec = spec_of(method, self.machine)
-        self.steps.append(Pending(Step(text), spec, LoggedStep(spec.encode("", args, {})), convert))
+        call = spec.encode("", args, {}, REQUEST_BYTES_MAX)
+        self._count(call)
+        self.steps.append(Pending(Step(text), spec, LoggedStep(call), convert))
         self.writes |= kind_of(method) == "command"
         return self.steps[-1].step
 
@@ -127,10 +133,16 @@ class Plan(msgspec.Struct):
     ) -> Step[None]:
         """Add a call that must have an expected result."""
         encoded = spec_of(method, self.machine).results.encode(expected)
+        self._count(encoded)
         step = self.add(text, method, *args)
         pending = self.steps[-1]
         pending.logged, pending.accepts = LoggedStep(pending.logged.call, encoded), accepts
         return step
+
+    def _count(self, encoded: bytes) -> None:
+        if self.size + len(encoded) > REQUEST_BYTES_MAX:
+            raise too_large("this transaction")
+        self.size += len(encoded)
 
 
 class Steps[H: Named]:
@@ -208,9 +220,7 @@ class DictSteps[V](KeySteps[DictCalls[V]]):
         return self._add(Structures.dict_add, key, self._handle._encode(value), in_seconds(ttl))
 
     def update(self, items: Mapping[str, V]) -> Step[None]:
-        step = self._add(
-            Structures.dict_update, {key: self._handle._encode(value) for key, value in items.items()}
-        )
+        step = self._add(Structures.dict_update, self._handle._encode_items(items))
         for key, value in items.items():
             self._protect(key, value)
         return step

@@ -11,11 +11,13 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
+from oarlock.library.access import REQUEST_BYTES_MAX
 from oarlock.library.named.client.unknown_fields import Loss, partial_values, warn_of
 from oarlock.library.recipes.job import items_in_progress
 from oarlock.machine.annotations import swaps_in
 from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.details import Details, details_of, with_details
+from oarlock.machine.encoding.encoders import encode_msgpack
 from oarlock.machine.encoding.losses import Cause
 from oarlock.machine.encoding.losses import Loss as FieldLoss
 from oarlock.machine.encoding.type_tree import Kind, tree_of, with_subclasses
@@ -28,6 +30,7 @@ from oarlock.machine.evolution.schema import Schema
 from oarlock.machine.evolution.stored_types import StoredTypes
 from oarlock.machine.evolution.swapped_aliases import advice_for
 from oarlock.machine.values.gate import Boundary, Gate, Mismatched, Rejected
+from oarlock.machine.values.sizes import UNLESS_CIRCULAR, is_far_beyond
 
 
 class StoredValue(msgspec.Struct, array_like=True):
@@ -108,6 +111,9 @@ class Values:
         _refuse(f"the value of {key!r:.100} in {name!r} has", fields, retired)
 
     def encode(self, value: object, name: str) -> bytes:
+        if type(value) not in self._gate.atoms and is_far_beyond(value, REQUEST_BYTES_MAX):
+            doubt = UNLESS_CIRCULAR if self._gate.may_be_deep(value) else ""
+            raise too_large(f"this value for {name!r}", doubt)
         try:
             passed = self._gate.pass_(value)
         except (Rejected, RecursionError) as error:
@@ -120,7 +126,7 @@ class Values:
             details = passed.details
             if details is None and not passed.is_exact:
                 details = details_of(value, passed.received)
-        return msgspec.msgpack.encode(StoredValue(msgspec.Raw(passed.encoded), written, details))
+        return encode_msgpack(StoredValue(msgspec.Raw(passed.encoded), written, details))
 
     def decode(self, encoded: bytes, name: str, retired: Collection[str] = ()) -> Any:
         try:
@@ -181,6 +187,14 @@ class Values:
                     "list the field in `retired`",
                 )
         return guarded
+
+
+def too_large(subject: str, doubt: str = "") -> UsageError:
+    """Return the error for what cannot even reach a member, and so is not encoded in full."""
+    return UsageError(
+        f"{subject} has more than {REQUEST_BYTES_MAX} bytes, which is the limit for one request, and a "
+        f"command has a lower one: split it{doubt}"
+    )
 
 
 def _has_default(loss: FieldLoss, written: Types) -> bool:
