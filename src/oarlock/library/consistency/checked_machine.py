@@ -79,6 +79,7 @@ class CheckedMachine(metaclass=Slotted):
             simulator, which has no checksum files, replaces it.
         age_of: Returns how many seconds ago a command was appended, or None if the member cannot tell.
         before_batch: Can delay or refuse a batch of a database, before any of its entries is applied.
+        on_applied: Gets the first index of each batch that was applied, and the checksums of its results.
         closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
         captures: Captures a large state in the background, once the member runs.
@@ -115,6 +116,7 @@ class CheckedMachine(metaclass=Slotted):
         self.halted = halted
         self._is_suspect = is_suspect
         self.before_batch: Callable[[Sequence[Command]], Steps] | None = None
+        self.on_applied: Callable[[int, bytes], None] | None = None
         self.closing = False
         self.captures: LargeCaptures | None = None
         self.new_logic: list[str] = []
@@ -539,6 +541,8 @@ class CheckedMachine(metaclass=Slotted):
             if self.files is not None:
                 self.files.note_epoch(first, self.adapter.extensions.epoch.number)
                 self.files.add_results(first, sums)
+            if self.on_applied is not None:
+                self.on_applied(first, sums)
 
 
 def _owner(data_dir: Path) -> int:
