@@ -13,6 +13,7 @@ import pytest
 import oarlock
 from oarlock.errors import IncompatibleCode
 from oarlock.monitoring.doctor import diagnose
+from oarlock.monitoring.metrics import member_metrics
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation
@@ -92,6 +93,11 @@ class KitchenScene(Scene):
         machine = self.runtime(name).status().machine
         assert machine is not None
         return machine.warnings
+
+    def lateness(self, name: str) -> dict[str, float]:
+        metrics = member_metrics(self.runtime(name).status())
+        [late] = (each for each in metrics if each.name == "oarlock_timer_late_seconds")
+        return {each.labels["timer"]: each.value for each in late.samples}
 
     def pauses(self) -> list[float]:
         return [later[1] - earlier[1] for earlier, later in itertools.pairwise(self.kitchen.calls)]
@@ -214,6 +220,21 @@ def test_the_status_has_a_timers_problem_while_it_lasts(
     play(script)
 
 
+@pytest.mark.parametrize("mode", ["raises", "bad query", "stuck"])
+def test_the_member_in_charge_reports_how_late_a_timer_is(play: Any, mode: str) -> None:
+    async def script(scene: KitchenScene) -> None:
+        punctual = {"ring": 0.0, "serve": 0.0}
+        await scene.boil([0.0], mode)
+        await asyncio.sleep(3.0)
+        for name in scene.machines:
+            late = {"ring": pytest.approx(3.0, abs=0.2)} if name == scene.leader else {}
+            assert scene.lateness(name) == punctual | late
+        await scene.boil([1000.0])
+        await until(lambda: scene.lateness(scene.leader) == punctual, 1.0)
+
+    play(script)
+
+
 def test_a_timers_problem_leaves_the_status_of_a_member_that_is_no_longer_in_charge(play: Any) -> None:
     async def script(scene: KitchenScene) -> None:
         leader, world = scene.leader, scene.cluster.world
@@ -238,7 +259,7 @@ def test_a_time_of_day_follows_the_jumps_of_the_wall_clock(play: Any) -> None:
         await asyncio.sleep(3.0)
         assert scene.kitchen.lunch is not None
         scene.wall_offset = 0.0
-        await until(lambda: scene.kitchen.lunch is None, 0.4)
+        await until(lambda: scene.kitchen.lunch is None, 1.4)  # It has to hear the other clocks.
 
     play(script)
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+import threading
 import time
 from datetime import UTC, date, datetime
 from pathlib import Path
@@ -11,10 +13,12 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.library.member.timer_host import MemberTimers
 from oarlock.library.member.timers import QUERY_SHARE
+from oarlock.raft import Raft
 from tests.library.fleet import fleet_in
 from tests.library.remote.office import Members
-from tests.polling import eventually, until
+from tests.polling import PATIENCE, eventually, until
 from tests.setups.setup import Setup
 from tests.test_docs import ROOT, blocks
 
@@ -114,6 +118,99 @@ async def test_a_follower_fires_while_the_leader_stands_by(tmp_path: Path) -> No
         await until(lambda: fleet["c"].is_leader)
         await fleet["c"].submit(Leases.grant, "canary", 0.05)
         await until_expired(fleet["c"], "canary")
+
+
+@pytest.fixture
+def short_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the request timeout of the timers alone, so that no other call of a test fails."""
+    create = MemberTimers.__init__
+
+    def create_impatient(host: MemberTimers, *arguments: Any) -> None:
+        create(host, *arguments)
+        host._timeout = 0.2
+
+    monkeypatch.setattr(MemberTimers, "__init__", create_impatient)
+
+
+@pytest.mark.usefixtures("short_timeout")
+async def test_a_follower_repeats_a_call_that_was_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    forward, lost = Raft.forward, list[bytes]()
+
+    def lose_the_first(raft: Raft, batch: int, commands: list[bytes], now: float) -> None:
+        if lost or b"expire" not in commands[0]:
+            forward(raft, batch, commands, now)
+        else:
+            lost.extend(commands)
+
+    monkeypatch.setattr(Raft, "forward", lose_the_first)
+    async with fleet_in(tmp_path) as fleet:
+        fleet.machine, fleet.initial = Leases, "abc"
+        await fleet.start("abc", build="old")
+        await fleet.stop("c")
+        await fleet.start("c", build="canary", priority=5)
+        await until(lambda: fleet["c"].is_leader)
+        await fleet["c"].submit(Leases.grant, "canary", 0.05)
+        await until_expired(fleet["c"], "canary")
+    assert lost
+
+
+MAY_FAIL = threading.Event()
+CLOSINGS: list[datetime] = []
+
+
+class Books(oarlock.SqliteMachine):
+    schema = "create table days (day text)"
+
+    @oarlock.query
+    def next_run(self) -> datetime:
+        return datetime(2020, 1, 1, tzinfo=UTC)
+
+    @oarlock.command(at=next_run)
+    def close_the_day(self, now: datetime) -> None:
+        CLOSINGS.append(now)
+        MAY_FAIL.wait(PATIENCE)
+        raise ValueError("a bad row")
+
+
+@pytest.mark.usefixtures("short_timeout")
+async def test_a_timer_waits_for_a_slow_call_and_logs_its_exception(caplog: pytest.LogCaptureFixture) -> None:
+    async with fleet_in(None) as fleet:
+        fleet.machine = Books
+        try:
+            await fleet.start("a")
+            await until(lambda: CLOSINGS and (datetime.now(UTC) - CLOSINGS[0]).total_seconds() > 1.0)
+            assert fleet["a"].status().proposals == 1
+        finally:
+            ended = datetime.now(UTC)
+            MAY_FAIL.set()
+        await until(lambda: len(CLOSINGS) > 1)
+    assert CLOSINGS[1] > ended
+    assert "its command has failed with CommandFailed: ValueError: a bad row" in caplog.text
+
+
+class Tenants(oarlock.StateMachine):
+    __annotations__ = {f"tenant{number}": Leases for number in range(100)}
+
+    def __init__(self) -> None:
+        for name in self.__annotations__:
+            setattr(self, name, Leases())
+
+
+async def test_a_query_does_not_visit_each_idle_timer(monkeypatch: pytest.MonkeyPatch) -> None:
+    is_in_charge, looks = MemberTimers.is_in_charge, itertools.count()
+    monkeypatch.setattr(MemberTimers, "is_in_charge", lambda host: (next(looks), is_in_charge(host))[1])
+    async with fleet_in(None) as fleet:
+        fleet.machine = Tenants
+        await fleet.start("a")
+        part = fleet["a"].part(fleet["a"].machine.tenant7)
+        await part.submit(Leases.grant, "near", 0.05)
+        await until_expired(part, "near")
+        before = next(looks)
+        for _ in range(200):
+            await part.query(Leases.expired)
+        assert next(looks) - before < 200 * 10
 
 
 class Later(Leases, version=2):

@@ -20,8 +20,9 @@ from oarlock.library.deployment.deployment import Deployment
 from oarlock.library.large_captures import LargeCaptures
 from oarlock.library.member.safeguards import Safeguards
 from oarlock.library.member.tasks import Tasks
+from oarlock.library.member.time_of_day import TimeOfDay
 from oarlock.library.member.timer_host import MemberTimers
-from oarlock.library.member.timers import TimerHost, TimerTask
+from oarlock.library.member.timers import TimerHost, Timers
 from oarlock.library.security import ServeSettings
 from oarlock.library.serving.frontend import Frontend
 from oarlock.library.serving.listener import RemoteService
@@ -52,9 +53,10 @@ class Components:
         variables: What the member's callers already know about its queries.
 
     Attributes:
-        tasks, rollout, frontend, safeguards, builds: Exist once `start` has been called.
+        tasks, rollout, frontend, safeguards, builds, time_of_day: Exist once `start` has been called.
         service: Exists once `start` has returned, if the member accepts remote clients.
         wall_clock: Returns the Unix time, for timers. The simulator replaces it before `start`.
+        compares_clocks: Whether the timers check that time against the voters'. `storm` turns it off.
         wrap_timer_host: Lets `storm` supervise the timers, if it is replaced before `start`.
     """
 
@@ -63,6 +65,7 @@ class Components:
     frontend: Frontend
     safeguards: Safeguards
     builds: Deployment
+    time_of_day: TimeOfDay
 
     def __init__(
         self,
@@ -91,8 +94,8 @@ class Components:
         self.backup_status: Callable[[], BackupStatus | None] = lambda: None
         self.service: RemoteService | None = None
         self.wall_clock: Callable[[], float] = time.time
+        self.compares_clocks = True
         self.wrap_timer_host: Callable[[TimerHost], TimerHost] = lambda host: host
-        self._timers: list[TimerTask] = []
 
     def _is_suspect(self) -> bool:
         return self._runtime is not None and self._runtime.raft.unverified
@@ -164,6 +167,8 @@ class Components:
             cpu_time=self._cpu_time,
         )
         self.builds = builds = Deployment(machine, frontend, table, rollout, safeguards.repair)
+        self.time_of_day = time_of_day = TimeOfDay(runtime, self.wall_clock)
+        self._timers = Timers(self.wrap_timer_host(MemberTimers(frontend, builds.servers, time_of_day)))
         # The runtime is older than everything above, so it cannot get these two as arguments.
         runtime.reporter.machine_status = partial(self._status, runtime)
         runtime.is_watched = frontend.is_watched
@@ -174,10 +179,10 @@ class Components:
         tasks.spawn(frontend.prepare)
         tasks.spawn(frontend.waits.run)
         tasks.spawn(frontend.disk_limit.run)
-        timer_host = self.wrap_timer_host(MemberTimers(frontend, builds.servers, self.wall_clock))
-        self._timers = [TimerTask(timer, timer_host) for timer in frontend.machine.commands.timers]
-        for timer in self._timers:
-            tasks.spawn(timer.run)
+        if adapter.commands.timers:
+            tasks.spawn(self._timers.run)
+            if self.compares_clocks:
+                tasks.spawn(time_of_day.run)
         if self._serving is not None:
             self.service = RemoteService(frontend, self._serving, admin, self._data_dir)
             tasks.spawn(self.service.run)
@@ -187,9 +192,10 @@ class Components:
         status = self.safeguards.status()
         return replace(
             status,
-            warnings=(*status.warnings, *(text for timer in self._timers for text in timer.findings())),
+            warnings=(*status.warnings, *self._timers.findings(), *self.time_of_day.findings()),
             build=self.builds.status(),
             backups=self.backup_status(),
+            timers=self._timers.lateness(),
             long_command=name,
             long_command_seconds=seconds,
         )

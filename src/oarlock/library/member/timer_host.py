@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from oarlock.library.member.time_of_day import TimeOfDay
 from oarlock.library.serving.frontend import Frontend
+from oarlock.library.serving.replies import AwaitedReply, Ticket
 from oarlock.machine.timers import Timer
-from oarlock.machine.values.calls import prepare_query
+from oarlock.machine.values.calls import decode_call, prepare_query
 from oarlock.raft import NodeId
 
 _QUERY_SECONDS = 60.0
@@ -19,14 +21,15 @@ class MemberTimers:
     Args:
         servers: Returns the members that execute the build in force, in an order on which all members agree.
             It returns none in a cluster without builds.
-        wall_clock: Returns the Unix time.
     """
 
     def __init__(
-        self, frontend: Frontend, servers: Callable[[], Sequence[NodeId]], wall_clock: Callable[[], float]
+        self, frontend: Frontend, servers: Callable[[], Sequence[NodeId]], time_of_day: TimeOfDay
     ) -> None:
         self._frontend, self._reads, self._servers = frontend, frontend.reads, servers
-        self.runtime, self.machine, self.wall_clock = frontend.runtime, frontend.machine, wall_clock
+        self.runtime, self.machine, self.wall_clock = frontend.runtime, frontend.machine, time_of_day.read
+        self.compare_clocks = time_of_day.compare
+        self._queries: dict[str, Callable[[], object]] = {}
         self._timeout = frontend.runtime.limits.request_timeout
 
     def is_in_charge(self) -> bool:
@@ -45,8 +48,17 @@ class MemberTimers:
         await self._reads.tick(self._timeout)
 
     async def ask(self, timer: Timer) -> object:
-        run = prepare_query(timer.machine, timer.query, (), {})
+        if (run := self._queries.get(timer.name)) is None:
+            run = self._queries[timer.name] = prepare_query(timer.machine, timer.query, (), {})
         return await self._reads.read_current(run, _QUERY_SECONDS, name=timer.query.__name__)
 
     async def submit(self, command: bytes) -> None:
-        await self._frontend.submit(command, lambda result: None, self._timeout)
+        runtime, reply = self.runtime, AwaitedReply()
+        ticket = Ticket(
+            decode_call(command), command, self._timeout, reply, is_checked=True, decode=lambda result: None
+        )
+        # A timeout would not end the command, and its repetitions would pile up behind it. A follower needs
+        # one nevertheless, because nothing tells it that its message to the leader was lost.
+        if runtime.leader_id == runtime.node_id:
+            ticket.only_in = runtime.term
+        await self._frontend.admission.call(ticket, reply)

@@ -1,4 +1,4 @@
-"""`TimerTask`: submits the command of a timer once its deadline has passed.
+"""`Timers`: submits the command of each timer once its deadline has passed.
 
 One member is *in charge* of all timers: the leader, or another member while the leader does not execute.
 Two members may both believe so for a moment, which only repeats a command.
@@ -21,7 +21,7 @@ from typing import Literal, Protocol
 
 from oarlock.errors import CommandFailed, RequestError, Stopped, WrongVersion
 from oarlock.host.escaping import one_line
-from oarlock.host.timeouts import wait_for
+from oarlock.library.member.timer_waker import BATCH_SECONDS, State, TimerWaker
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.timers import Deadline, Timer
 from oarlock.runtime.runtime import Runtime
@@ -32,8 +32,6 @@ QUERY_SHARE = 0.1
 """The queries of all timers together take at most this share of a member's time."""
 PAUSE_SECONDS_MAX = 30.0
 """The longest pause before a command or a query is repeated."""
-_BATCH_SECONDS = 0.02
-"""The changes within this interval share one evaluation, and the deadlines within it share one command."""
 _FAILURE_SECONDS = 0.1
 """The pause after a first failure. It doubles with each further one."""
 _OUTAGE_SECONDS_MAX = 1.0
@@ -44,13 +42,13 @@ a limited number of items may be working through many that have the same deadlin
 _STALLS_TOLERATED = 50
 _FAILURES_TOLERATED = 2
 """So many failures in a row may be a passing matter, such as a failover."""
-_LOOK_SECONDS = 0.25
-"""How soon a jump of the wall clock is noticed."""
 _OUTLIER_SECONDS, _DURATIONS_KEPT = 0.01, 8
 """A query that takes longer than this and than its predecessors has probably met a pause of the process."""
 _QUIET_SECONDS = 60.0
 """How long a timer does not repeat a message."""
 _TEXT_MAX = 500
+_LATE_SECONDS_MAX = 1e10
+"""A deadline can be `-math.inf`, which JSON lacks."""
 _UNIX_TIMES = 1e9, 1e10
 """A deadline that is so many seconds ahead on the cluster clock has probably come from `time.time`."""
 
@@ -68,6 +66,9 @@ class TimerHost(Protocol):
     async def barrier(self) -> None:
         """Wait until the state includes all commands that have been acknowledged."""
 
+    async def compare_clocks(self) -> None:
+        """Wait until `wall_clock` is as certain as the other members can make it."""
+
     async def tick(self) -> None:
         """Log the cluster time, and wait until this member has applied that entry."""
 
@@ -78,14 +79,46 @@ class TimerHost(Protocol):
         """Replicate a command, and wait until this member has applied it."""
 
 
+class Timers:
+    """Fires the timers of one member."""
+
+    def __init__(self, host: TimerHost) -> None:
+        self._host, timers = host, host.machine.commands.timers
+        self._waker = TimerWaker(host.runtime, self._state, len(timers))
+        self._tasks = {timer.name: TimerTask(timer, host, self._waker) for timer in timers}
+
+    def findings(self) -> list[str]:
+        """Return what keeps the timers from working, if this member is in charge of them."""
+        return [text for task in self._tasks.values() for text in task.findings()]
+
+    def lateness(self) -> dict[str, float]:
+        """Return `TimerTask.lateness` by the name of each timer."""
+        return {name: task.lateness() for name, task in self._tasks.items()}
+
+    async def run(self) -> None:
+        """Fire the timers whenever this member is in charge. Runs until it is cancelled or stops."""
+        with suppress(Stopped):
+            async with asyncio.TaskGroup() as group:
+                for task in self._tasks.values():
+                    group.create_task(task.run())
+                await self._waker.run()
+
+    def _state(self) -> State:
+        return self._host.machine.changed_at if self._host.is_in_charge() else None
+
+
 class TimerTask:
     """Fires one timer on one member."""
 
-    def __init__(self, timer: Timer, host: TimerHost) -> None:
-        self._timer, self._host = timer, host
+    def __init__(self, timer: Timer, host: TimerHost, waker: TimerWaker) -> None:
+        self._timer, self._host, self._waker = timer, host, waker
         self._runtime, self._machine = host.runtime, host.machine
         self._clock = asyncio.get_running_loop().time
         self._deadline: Deadline | None = None
+        self._last_deadline: Deadline | None = None
+        """The latest result of the query. Unlike `_deadline`, it stays while the query runs or fails."""
+        self._unreadable_since = math.inf
+        """When the query began to fail."""
         self._read_at: int | None = None
         """The index of the latest change that `_deadline` reflects. None: the query has to run."""
         self._durations = deque[float](maxlen=_DURATIONS_KEPT)
@@ -93,6 +126,8 @@ class TimerTask:
         """When the query's share of the time allows it to run again."""
         self._fired: tuple[Deadline, float] | None = None
         """The deadline and the argument of a command whose effect has yet to be judged."""
+        self._is_in_doubt = False
+        """Whether the latest command has ended without an outcome, and may still be on its way."""
         self._not_before = -math.inf
         """When the command may be submitted again."""
         self._command_failures = self._query_failures = self._stalls = 0
@@ -104,15 +139,22 @@ class TimerTask:
         """Return what keeps the timer from working, if this member is in charge of it."""
         return tuple(self._problems.values()) if self._problems and self._is_active() else ()
 
+    def lateness(self) -> float:
+        """Return for how many seconds the timer has been due or its query has failed, if it is active."""
+        if not self._is_active():
+            return 0.0
+        overdue = 0.0 if (last := self._last_deadline) is None else self._now(last) - last.seconds
+        return min(max(0.0, overdue, self._clock() - self._unreadable_since), _LATE_SECONDS_MAX)
+
     async def run(self) -> None:
-        """Fire the timer whenever this member is in charge. Runs until it is cancelled or stops."""
-        with suppress(Stopped):
-            while True:
-                await self._runtime.until(self._is_active)
-                try:
-                    await self._take_turn()
-                except RequestError:  # This member could not learn the present state.
-                    await asyncio.sleep(_FAILURE_SECONDS)
+        """Fire the timer whenever this member is in charge. Runs until it is cancelled."""
+        while True:
+            while not self._is_active():
+                await self._waker.sleep(self._waker.state())
+            try:
+                await self._take_turn()
+            except RequestError:  # This member could not learn the present state.
+                await asyncio.sleep(_FAILURE_SECONDS)
 
     def _is_active(self) -> bool:
         """Whether this member is in charge, and the cluster's version allows the command."""
@@ -123,20 +165,18 @@ class TimerTask:
 
     async def _take_turn(self) -> None:
         self._problems.clear()
+        self._last_deadline, self._unreadable_since = None, math.inf
         await self._host.barrier()
         self._read_at = self._fired = None
         self._durations.clear()  # The last one may have included the outage that ended the previous turn.
         self._rested_at = -math.inf
         self._reset_pause()
         while self._is_active():
-            began = self._clock()
             if await self._read() and self._seconds_left() < 0:
                 await self._fire()
-            else:
-                await self._wait()
-                if self._read_at != self._machine.changed_at:
-                    await asyncio.sleep(began + _BATCH_SECONDS - self._clock())
-            if self._read_at != self._machine.changed_at:
+            elif self._read_at is not None:
+                await self._waker.sleep(self._read_at, self._seconds_left)
+            if self._read_at != self._machine.changed_at and self._rested_at > self._clock():
                 await asyncio.sleep(self._rested_at - self._clock())
 
     # ---- The query
@@ -151,9 +191,11 @@ class TimerTask:
             except (Exception, SystemExit) as error:
                 self._read_at = None
                 self._query_failures += 1
-                pause = self._report("query", error, self._query_failures)
-                await self._wait_for_change(changed_at, pause)
+                self._unreadable_since = min(self._unreadable_since, self._clock())
+                retry_at = self._clock() + self._report("query", error, self._query_failures)
+                await self._waker.sleep(changed_at, lambda: retry_at - self._clock())
             else:
+                self._last_deadline, self._unreadable_since = self._deadline, math.inf
                 self._query_failures = 0
                 self._forget("query", "clock")
                 self._judge(self._deadline, before)
@@ -189,7 +231,7 @@ class TimerTask:
         else:
             is_backlog, self._stalls = deadline.seconds < fired[1], 0
             self._forget("stall")
-            self._not_before = self._clock() + (0.0 if is_backlog else _BATCH_SECONDS)
+            self._not_before = self._clock() + (0.0 if is_backlog else BATCH_SECONDS)
 
     def _check_clock(self, deadline: Deadline) -> None:
         if _UNIX_TIMES[0] < deadline.seconds - self._machine.time < _UNIX_TIMES[1]:
@@ -211,23 +253,14 @@ class TimerTask:
             return math.inf
         return max(deadline.seconds - self._now(deadline), self._not_before - self._clock())
 
-    async def _wait(self) -> None:
-        if self._read_at is not None:
-            # The cluster clock counts whole milliseconds, and has to be beyond the deadline.
-            seconds = None if self._deadline is None else min(self._seconds_left() + 0.001, _LOOK_SECONDS)
-            await self._wait_for_change(self._read_at, seconds)
-
-    async def _wait_for_change(self, changed_at: int, seconds: float | None) -> None:
-        def has_news() -> bool:
-            return self._machine.changed_at != changed_at or not self._is_active()
-
-        with suppress(TimeoutError):
-            await wait_for(self._runtime.until(has_news), None if seconds is None else max(seconds, 0.001))
-
     # ---- The command
 
     async def _fire(self) -> None:
         try:
+            if self._is_in_doubt:
+                # A member's entries keep their order. After this one, the command is applied or lost.
+                await self._host.tick()
+                self._is_in_doubt = False
             if (due := await self._confirm()) is not None:
                 deadline, now = due
                 await self._host.submit(
@@ -236,6 +269,7 @@ class TimerTask:
                 self._fired, self._read_at, self._command_failures = due, None, 0
                 self._forget("command")
         except Exception as error:  # A validator of the argument can raise anything.
+            self._is_in_doubt |= isinstance(error, RequestError) and error.outcome_unknown
             self._command_failures += 1
             self._not_before = self._clock() + self._report("command", error, self._command_failures)
 
@@ -243,9 +277,10 @@ class TimerTask:
         """Return the deadline and the present time, if the deadline has certainly passed."""
         if self._deadline is not None and self._deadline.is_time_of_day:
             await self._host.barrier()
+            await self._host.compare_clocks()
         elif self._deadline is not None:
             logged = self._machine.time
-            if logged <= self._deadline.seconds or self._now(self._deadline) - logged > _BATCH_SECONDS:
+            if logged <= self._deadline.seconds or self._now(self._deadline) - logged > BATCH_SECONDS:
                 await self._host.tick()
         # A command may have moved the deadline meanwhile.
         if not await self._read() or (deadline := self._deadline) is None or not self._is_active():
@@ -253,7 +288,7 @@ class TimerTask:
         now = self._host.wall_clock() if deadline.is_time_of_day else self._machine.time
         if now > deadline.seconds:  # Not at the deadline itself, so that the command may compare with `<`.
             return deadline, now
-        self._not_before = self._clock() + _BATCH_SECONDS
+        self._not_before = self._clock() + BATCH_SECONDS
         return None
 
     # ---- Pauses and reports

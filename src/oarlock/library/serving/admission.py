@@ -208,7 +208,7 @@ class Admission:
         if ticket.decode is None:
             self._proposer.start(call, entry, min(timeout, ticket.attempt), reply)
         else:
-            self._proposer.start_local(entry, reply.finish, timeout)
+            self._proposer.start_local(entry, reply.finish, timeout, only_in=ticket.only_in)
         return True
 
     def _obstacle(self, ticket: Ticket) -> str:

@@ -14,6 +14,7 @@ Commands are always proposed in the order in which they arrived.
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import suppress
 from functools import partial
 from typing import cast
@@ -30,7 +31,8 @@ from oarlock.machine.built_in.extensions import LOCKS
 from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.machine.built_in.sessions import KEEP_ALIVE
 from oarlock.machine.values.calls import Call, decode_call, encode_query
-from oarlock.runtime.proposals import OnDone
+from oarlock.raft import Term
+from oarlock.runtime.proposals import ANY, OnDone
 from oarlock.runtime.runtime import Runtime
 
 _ACQUIRE = f"{LOCKS}acquire"
@@ -74,13 +76,20 @@ class Proposer:
             delay = _PUT_SECONDS if self._waits.anticipate(call) else 0.0
         self.propose(command, reply.finish, call, timeout, delay and min(delay, _SHARE * timeout))
 
-    def start_local(self, command: bytes, on_done: OnDone, timeout: float, request: object = True) -> None:
-        """Replicate a command whose caller takes the result as an object."""
+    def start_local(
+        self, command: bytes, on_done: OnDone, timeout: float, request: object = True, only_in: Term = ANY
+    ) -> None:
+        """Replicate a command whose caller takes the result as an object.
+
+        Args:
+            only_in: See `Runtime.propose`. Such a command has no timeout, because it cannot be lost
+                unnoticed: it is applied, or it fails with the first entry of a later term.
+        """
         if self._waits.workers:
             self._waits.anticipate(decode_call(command))
         if self.batch:  # A deferred `put` precedes the `get` of its worker.
             self.flush()
-        self._runtime.propose(command, on_done, request, timeout)
+        self._runtime.propose(command, on_done, request, math.inf if only_in else timeout, only_in)
 
     async def _retry(self, call: Call, command: bytes, timeout: float) -> bytes:
         deadline = self._loop.time() + timeout

@@ -11,7 +11,8 @@ import msgspec
 
 from oarlock.library.access import Decode
 from oarlock.machine.values.calls import Call
-from oarlock.runtime.proposals import settle
+from oarlock.raft import Term
+from oarlock.runtime.proposals import ANY, settle
 
 Continuation = Callable[[], Awaitable[bytes]]
 
@@ -48,6 +49,8 @@ class Ticket(msgspec.Struct, eq=False):
     """For how many seconds of its timeout it may be in flight, before its session sends it again."""
     is_retry: bool = False
     """Whether its session has made an earlier attempt, which may have been lost."""
+    only_in: Term = ANY
+    """The term in which this member leads, if the command is for no other: see `Proposer.start_local`."""
     number: int = 0
     deadline: float = 0.0
     obstacle: str = ""

@@ -74,6 +74,7 @@ class BuildUpgradeWorkload(BuildMembers):
     def member_started(self, member: SimMember) -> None:
         process = self.processes[member.name]
         process.components.wall_clock = self._timers.wall_clock_of(member)
+        process.components.compares_clocks = False  # The others' times would be days old when they arrive.
         if process.build == _NEW:  # The deployment may be the cure for a timer of the old class.
             process.components.wrap_timer_host = self._timers.supervise
         super().member_started(member)

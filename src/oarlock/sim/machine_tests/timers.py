@@ -1,4 +1,4 @@
-"""Fires the timers of a user's state machine in a storm, with the production `TimerTask`.
+"""Fires the timers of a user's state machine in a storm, with the production `Timers`.
 
 A storm lasts a few simulated seconds, and most deadlines are further away. So the wall clock races through
 the month from which random arguments are drawn, and after the faults, both clocks skip to the next deadlines.
@@ -12,7 +12,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 
 from oarlock.errors import CommandFailed, OarlockError, RequestError, UsageError
-from oarlock.library.member.timers import TimerHost, TimerTask
+from oarlock.library.member.timers import TimerHost, Timers
 from oarlock.machine.built_in.sessions import encode_close
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.timers import Deadline, Timer
@@ -60,8 +60,8 @@ class StormTimers:
     ) -> None:
         """Fire the timers of a member that runs none of the library's other tasks."""
         host = self.supervise(_BareHost(runtime, replica, self.wall_clock_of(member), has_tables))
-        for timer in replica.adapter.commands.timers:
-            member.spawn(TimerTask(timer, host).run())
+        if replica.adapter.commands.timers:
+            member.spawn(Timers(host).run())
 
     async def finish(self) -> None:
         """Fire the deadlines that lie beyond the end of the run. Clear `may_fire` some time before."""
@@ -88,6 +88,9 @@ class _BareHost:
     async def barrier(self) -> None:
         await self.runtime.barrier()
 
+    async def compare_clocks(self) -> None:
+        """Return at once, because all members of a storm have one wall clock."""
+
     async def tick(self) -> None:
         await self.runtime.submit(encode_close(0))
 
@@ -112,6 +115,9 @@ class _Supervised:
 
     async def barrier(self) -> None:
         await self._host.barrier()
+
+    async def compare_clocks(self) -> None:
+        """Return at once, because all members of a storm have one wall clock."""
 
     async def tick(self) -> None:
         await self._host.tick()
