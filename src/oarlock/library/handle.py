@@ -14,6 +14,7 @@ from oarlock.host.concurrency.cleanups import after_cleanups
 from oarlock.library.access import WRITE_SECONDS, Access
 from oarlock.library.changes import StateChanges
 from oarlock.library.membership import change_with_new_voters, id_of, ids_of, new_member
+from oarlock.library.recipes.late_releases import stop_releasing
 from oarlock.library.recipes.lease import ABANDON_SECONDS
 from oarlock.library.requests import Requests
 from oarlock.library.session import Session, check_session_numbers
@@ -246,6 +247,7 @@ class ClusterHandle[M: StateMachine | Machine](Requests[M]):
 
     async def _close_now(self) -> None:
         self._access.refuse()
+        await stop_releasing(self._access)
         for session in list(self._sessions):
             with suppress(UsageError):  # it belongs to the parent process
                 await session.leave()

@@ -23,6 +23,7 @@ from oarlock.host.concurrency.threads import CrossThreadCall
 from oarlock.library.access import Access
 from oarlock.library.durations import Duration
 from oarlock.library.long_polls import EARLY
+from oarlock.library.recipes.late_releases import release_later
 from oarlock.library.recipes.lease import ABANDON_SECONDS, RENEW_AFTER, Handle, Lease
 from oarlock.library.recipes.running import is_interruption, log_end, run_job
 from oarlock.library.recipes.verdicts import restart_delay
@@ -253,8 +254,16 @@ class ReplicaLock(Lease):
         return False
 
     async def _leave(self, seconds: float) -> None:
+        """Release the lock, or leave its queue. After some seconds, the background takes over."""
+        handle, command, name, owner = self._handle, self._kind.release, self.name, self.owner
+
+        def release(handle: Handle) -> Awaitable[bool]:
+            return handle.submit(command, name, owner)
+
         with suppress(OarlockError):  # the lease then expires
-            await self._retry(
-                lambda handle: handle.submit(self._kind.release, self.name, self.owner),
-                self._loop.time() + seconds,
-            )
+            began = self._loop.time()
+            is_answered = await self._retry(release, began + seconds) is not None
+            if not is_answered and (left := began + self._ttl - self._loop.time()) > 0:
+                await release_later(
+                    handle._access, self._loop, lambda timeout: release(handle.within(timeout)), left
+                )
