@@ -48,7 +48,7 @@ RUN_BY = {
     "docs/guide/library/large-states.md": [LIBRARY],
     "docs/guide/library/leader.md": [LIBRARY] * 3,
     "docs/guide/library/membership.md": [LIBRARY] * 6,
-    "docs/guide/library/read-and-watch.md": [LIBRARY] * 4,
+    "docs/guide/library/read-and-watch.md": [LIBRARY] * 5,
     "docs/guide/library/recipes.md": [REMOTE] * 6,
     "docs/guide/library/remote.md": [REMOTE, REMOTE, LIBRARY],
     "docs/guide/library/secure.md": [LIBRARY] * 2,

@@ -136,7 +136,7 @@ async def test_the_inventory_runs_and_refuses_to_take_too_much(reader: Reader, c
 
 @on_both_kinds
 async def test_reads_watches_and_changes_show_the_stock(reader: Reader, setup: Setup, capsys: Any) -> None:
-    program, react, follow, _ = examples("guide/library/read-and-watch")
+    program, _, react, follow, _ = examples("guide/library/read-and-watch")
     await reader.run(program.replace("asyncio.run(main())", "await main()"))
     assert capsys.readouterr().out == "2\n2\nleft: 2\nleft: 1\nleft: 0\n"
     inventory, shown = reader.names["Inventory"], []
@@ -154,10 +154,22 @@ async def test_reads_watches_and_changes_show_the_stock(reader: Reader, setup: S
         following.cancel()
 
 
+async def test_a_watch_with_a_topic_follows_its_tenant(reader: Reader) -> None:
+    reader.define(examples("guide/library/read-and-watch")[1])
+    meter = reader.names["Meter"]
+    async with reader.member(meter()) as replica:
+        watch = replica.watch(meter.used, "ann")
+        assert await anext(watch) == 0
+        changed = asyncio.create_task(anext(watch))
+        for tenant in ("bob", "ann"):
+            await replica.submit(meter.record, tenant)
+        assert await changed == 1
+
+
 async def test_the_loop_over_changes_shows_the_stock_throughout_a_deployment(tmp_path: Path) -> None:
     module = {"__name__": __name__}
     await run(examples("guide/library/embed")[0], module)
-    inventory, react = module["Inventory"], examples("guide/library/read-and-watch")[1]
+    inventory, react = module["Inventory"], examples("guide/library/read-and-watch")[2]
     loops, screens = dict[str, asyncio.Task[None]](), dict[str, int]()
 
     async def start(names: str, build: str) -> None:

@@ -7,7 +7,9 @@ that the methods of batteries stay within their battery.
 from __future__ import annotations
 
 import inspect
+import math
 from collections.abc import Callable, Hashable, Sequence
+from enum import Enum
 from typing import Any
 
 from oarlock.errors import UsageError
@@ -37,9 +39,11 @@ def topic[Function: Callable[..., Any]](parameter: str) -> Callable[[Function], 
 
         def topics_of(machine: object, arguments: Sequence[Any]) -> Sequence[Hashable] | None:
             try:
-                return list({(arguments[place],): None})
-            except IndexError, TypeError:  # the argument is omitted, or is not hashable
+                value = arguments[place]
+                hash(value)
+            except Exception:  # The argument is omitted, or is not hashable.
                 return None
+            return [(value,)] if _equals_its_copies(value) else None
 
         return topics(topics_of)(function)
 
@@ -83,6 +87,13 @@ def scope_of(machine: object, name: str) -> TopicsOf | None:
         if not _is_ours(subclass) and any(each not in _NOT_CALLED_BY_METHODS for each in overrides):
             return None  # the method may call the override
     return getattr(vars(owner)[name], _TOPICS, (lambda *_: None) if _is_ours(owner) else None)
+
+
+def _equals_its_copies(value: object) -> bool:
+    """Whether a value can be a topic. A command and a query each decode their own copy of it."""
+    if type(value).__eq__ is object.__eq__:
+        return isinstance(value, Enum | None)
+    return not (isinstance(value, float) and math.isnan(value))
 
 
 def _is_ours(kind: type) -> bool:

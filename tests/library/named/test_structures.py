@@ -28,7 +28,6 @@ from oarlock.library.named.state import kinds, registry
 from oarlock.library.named.state.kinds import ITEM_BYTES
 from oarlock.library.named.state.queue_kind import TIMESTAMP
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.serving import waits
 from oarlock.machine import Command
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.extensions import LEVEL
@@ -206,9 +205,8 @@ async def test_a_command_wakes_only_the_callers_of_its_name_and_key(members, mon
     calls = *map(anext, watches), take(mail), take(client.queue("sms", Mail))
     a, b, everything, other, worker, idle = map(asyncio.ensure_future, calls)
     await members.until_waiting(6)
-    evaluated, evaluate = [], waits.Waits._evaluate
     with monkeypatch.context() as patch:
-        patch.setattr(waits.Waits, "_evaluate", lambda *both: (evaluated.append(both), evaluate(*both)))
+        evaluated = members.record_evaluations(patch)
         await flags.set("a", 1)
         assert (await a, await everything, len(evaluated)) == (1, {"b": 0, "a": 1}, 2)
     await flags.set("b", 0, ttl=0.01)
@@ -225,9 +223,8 @@ async def test_a_watch_of_several_keys_is_only_evaluated_for_those(members, monk
     assert await anext(watch) == {"a": 1}
     changed = asyncio.ensure_future(anext(watch))
     await members.until_waiting(1)
-    evaluated, evaluate = [], waits.Waits._evaluate
     with monkeypatch.context() as patch:
-        patch.setattr(waits.Waits, "_evaluate", lambda *both: (evaluated.append(both), evaluate(*both)))
+        evaluated = members.record_evaluations(patch)
         await flags.set("other", 1)
         await flags.set("b", 2)
         assert (await changed, len(evaluated)) == ({"a": 1, "b": 2}, 1)

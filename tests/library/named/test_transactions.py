@@ -20,7 +20,6 @@ from oarlock.batteries import Full
 from oarlock.library.named.state import registry, steps
 from oarlock.library.named.state.steps import LoggedStep
 from oarlock.library.named.state.structures import Structures
-from oarlock.library.serving import waits
 from oarlock.machine.values.calls import encode_call
 from oarlock.raft.types import EntryKind
 from tests.polling import PATIENCE
@@ -402,8 +401,7 @@ async def test_a_transaction_wakes_the_callers_of_all_that_it_changes_and_no_oth
     await asyncio.gather(*map(anext, watches))
     idle, *woken = map(asyncio.ensure_future, (*map(anext, watches), *map(take, queues)))
     await members.until_waiting(7)
-    evaluated, evaluate = [], waits.Waits._evaluate
-    monkeypatch.setattr(waits.Waits, "_evaluate", lambda *both: (evaluated.append(both[1]), evaluate(*both)))
+    evaluated = members.record_evaluations(monkeypatch)
     with pytest.raises(ConditionFailed):
         await write(1)
     assert (await flags.size(), evaluated) == (0, [])

@@ -184,8 +184,7 @@ async def test_a_command_only_reevaluates_the_watches_of_its_key(
     await asyncio.gather(*map(anext, watches))
     tasks = [asyncio.create_task(anext(each)) for each in watches]
     await members.until_waiting(50)
-    evaluated, evaluate = [], waits.Waits._evaluate
-    monkeypatch.setattr(waits.Waits, "_evaluate", lambda *both: (evaluated.append(both), evaluate(*both)))
+    evaluated = members.record_evaluations(monkeypatch)
     await replica.part(replica.machine.hits).submit(Counter.add, "7")
     await settings.submit(Dict.set, "7", 1)
     assert await tasks[7] == 1
@@ -571,7 +570,7 @@ async def test_a_subclass_keeps_its_topics_unless_it_overrides_a_method(
     assert await replica.watch(Dict.get, "a").wait_while(1, 0.01) == 1
     waiting = asyncio.create_task(replica.watch(Dict.get, "a").wait_while(1, PATIENCE))
     await members.until_waiting(1)
-    assert list(replica._access.frontend.waits._index[""]) == [("a",) if keyed else None]
+    assert list(replica._access.frontend.waits._watches.index[""]) == [("a",) if keyed else None]
     await replica.submit(*((Dict.pop, "a") if keyed else (Dict.setdefault, "b", 2)))
     assert await waiting is None
 

@@ -87,13 +87,24 @@ class Members:
         self._clients.append(oarlock.connect(kind, urls, **{"request_timeout": PATIENCE, **options}))
         return self._clients[-1]
 
-    def waiters(self) -> int:
+    def _waits(self) -> list[Any]:
         serving = [
             each for one in self.running.values() for each in getattr(one, "companions", None) or [one]
         ]
-        return sum(
-            len(waits) - _holders_in(waits) for waits in (each._access.frontend.waits for each in serving)
-        )
+        return [each._access.frontend.waits for each in serving]
+
+    def waiters(self) -> int:
+        return sum(len(waits) - _holders_in(waits) for waits in self._waits())
+
+    def record_evaluations(self, patch: Any) -> list[Any]:
+        """Return a list, to which the members add each group of waiters whose query a command reruns."""
+        groups: list[Any] = []
+        for waits in self._waits():
+            for rounds in (waits._turns, waits._watches):
+                patch.setattr(
+                    rounds, "_evaluate", lambda group, run=waits._evaluate: (groups.append(group), run(group))
+                )
+        return groups
 
     async def until_waiting(self, count: int) -> None:
         await until(lambda: self.waiters() == count)

@@ -58,7 +58,8 @@ class Frontend:
         machine.causes.own_name, machine.causes.leader_name = self._own_name, self._leader_name
         self.interface_checksum = interface_checksum(machine.commands)
         self.reads = Reads(runtime, machine, trusted)
-        self.waits = Waits(self.reads)
+        self.waits = Waits(self.reads, peers.leader_has_same_code)
+        peers.on_edit = self.waits.mark_all
         self.proposer = Proposer(runtime, machine, self.waits)
         self.features = features
         self.disk_limit = DiskLimit(runtime, machine, runtime.disk_capacity)

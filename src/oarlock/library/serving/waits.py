@@ -3,7 +3,8 @@
 A caller passes a query and a digest of the last result that it has seen. The member re-evaluates the query
 after each batch of commands that can affect the result (`oarlock.machine.topics`). The query is also
 re-evaluated when a relevant deadline passes, such as the expiry of a key. Callers with the same query share
-one evaluation, unless their context variables differ. Waiting writes nothing to the log.
+one evaluation, unless their context variables differ. Locks and queues have their own `Rounds`, so they
+never wait behind watches. Waiting writes nothing to the log.
 
 To claim an item, a queue worker has to submit a `get` command. The worker is therefore woken as soon as a
 `put` is proposed, so that its `get` is replicated together with the `put`
@@ -17,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
@@ -27,6 +28,7 @@ from typing import Any
 
 import msgspec
 
+from oarlock.batteries.locks import Locks
 from oarlock.errors import DECODE_ERRORS, RequestError, Stopped, UsageError
 from oarlock.library.long_polls import EARLY, READY_QUEUES, ZERO, digest, time_out, too_many_waits
 from oarlock.library.methods import PreparedQuery
@@ -34,8 +36,11 @@ from oarlock.library.results import Draft
 from oarlock.library.serving.queries import Queries
 from oarlock.library.serving.queue_lists import QueueLists, QueuesWait, decode_queues_wait
 from oarlock.library.serving.reads import Reads
+from oarlock.library.serving.rounds import Rounds, pause_after
 from oarlock.machine.backends.base import QueryInterrupted
+from oarlock.machine.backends.entries import EXECUTED_PREFIX
 from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.built_in.lock_table import LockTable
 from oarlock.machine.clock import QueryClock, has_passed
 from oarlock.machine.topics import TopicsOf, is_claim, scope_of, supplied_with
 from oarlock.machine.values.calls import Call, decode_call
@@ -65,8 +70,6 @@ _UNAPPLIED_MAX = 16
 _ONE_ITEM = msgspec.msgpack.encode(1)
 _COUNT_ITEMS = "queue_waiting"
 """The query on which the workers of a named queue wait."""
-_SLOW_SECONDS, _SLOW_FACTOR = 0.002, 4
-"""After a slow round of query evaluations, the member pauses proportionally, so as not to starve commands."""
 _READ_SECONDS = 60.0
 """How long the query of a group may take, which is as long as a watch waits for its first result."""
 _EXPEDITED_ENTRIES, _EXPEDITE_SECONDS = 1000, 1.0
@@ -88,7 +91,7 @@ class _Group:
 
     __slots__ = (
         *("context", "has_items", "key", "lists", "outdated", "prefix", "query", "queue", "rationed"),
-        *("reading", "retry", "topics", "valid_until", "waiters", "woken"),
+        *("reading", "retry", "rounds", "topics", "valid_until", "waiters", "woken"),
     )
 
     def __init__(
@@ -100,8 +103,10 @@ class _Group:
         queue: str,
         rationed: bool,
         context: Context,
+        rounds: Rounds[_Group],
     ) -> None:
         self.key = key
+        self.rounds = rounds
         self.context = context
         """Where the query runs. A callback has the context of whoever has caused the change."""
         self.query = query
@@ -127,14 +132,17 @@ class _Group:
 class Waits:
     """The callers that wait on one member. Also proposes the log entries that expire keys and leases.
 
+    Args:
+        has_same_code: Returns whether the leader of a term is known to have this member's class.
+
     Attributes:
         workers: The callers that wait for an item, by their queue: see `_queue`. A group may be empty.
         queries: Runs the queries of callers that do not wait, too.
         context: That of the member's start, for the queries that have none from their caller.
     """
 
-    def __init__(self, reads: Reads) -> None:
-        self._reads = reads
+    def __init__(self, reads: Reads, has_same_code: Callable[[int], bool]) -> None:
+        self._reads, self._has_same_code = reads, has_same_code
         self.queries = Queries(reads)
         self._machine = reads.machine
         self._loop = asyncio.get_running_loop()
@@ -158,14 +166,12 @@ class Waits:
                 self._claims[name] = prefix
         self.workers: dict[str, _Group] = {}
         self._groups: dict[Hashable, _Group] = {}
-        self._index: dict[str, dict[Hashable | None, dict[_Group, None]]] = {}
-        """The groups of waiting callers, indexed by the queried state machine and then by key."""
+        clock = reads.runtime.pace.clock
+        self._turns = Rounds[_Group](self._evaluate, clock)
+        """The groups that wait for a lock or an item."""
+        self._watches = Rounds[_Group](self._evaluate, clock, ahead=self._turns)
         self._queue_lists = QueueLists(self._observe_queue, self._release_queue)
         self._count = 0
-        self._dirty: dict[_Group, None] = {}
-        self._dirty_prefixes: dict[str, None] = {}
-        self._scheduled = False
-        self._not_before = 0.0
         self._due = math.inf
         """A lower bound on `valid_until` of all groups."""
         self._alarm = asyncio.Event()
@@ -233,7 +239,7 @@ class Waits:
         self._set_validity(group, min(group.valid_until, clock.valid_until))  # others may be due already
         # The group runs a slow query. And a command may have run while a long result was encoded.
         if result is None or self._machine.changed_at != read_at:
-            self._mark(group)
+            group.rounds.mark(group)
         return await self._park({group: known}, timeout)
 
     def _draft(self, query: PreparedQuery, clock: QueryClock) -> Draft | None:
@@ -327,7 +333,9 @@ class Waits:
         if (group := self._groups.get(key)) is not None:
             return group
         scope = self._scope(query.prefix, query.name)
-        topics = None if scope is None else scope(self._machines[query.prefix], query.arguments)
+        machine = self._machines[query.prefix]
+        topics = None if scope is None else scope(machine, query.arguments)
+        is_turn = rationed or (query.name == "turn" and isinstance(machine, LockTable | Locks))
         group = _Group(
             key,
             query,
@@ -336,10 +344,10 @@ class Waits:
             self._queue(query.prefix, query.arguments),
             rationed,
             self.context if variables is None else copy_context(),
+            self._turns if is_turn else self._watches,
         )
         self._groups[group.key] = group
-        for topic in group.topics:
-            self._index.setdefault(group.prefix, {}).setdefault(topic, {})[group] = None
+        group.rounds.add(group)
         if rationed:
             self.workers[group.queue] = group
         self._machine.on_change = self._on_change
@@ -353,13 +361,7 @@ class Waits:
             del self.workers[group.queue]
         if group.retry is not None:
             group.retry.cancel()
-        topics = self._index[group.prefix]
-        for topic in group.topics:
-            del topics[topic][group]
-            if not topics[topic]:
-                del topics[topic]
-        if not topics:
-            del self._index[group.prefix]
+        group.rounds.remove(group)
         if not self._groups:
             self._machine.on_change = None  # commands cost nothing extra while nobody waits
 
@@ -378,21 +380,38 @@ class Waits:
         if name in self._claims:
             for workers in filter(None, map(self.workers.get, self._claimed(prefix, arguments))):
                 workers.woken = max(workers.woken - 1, 0)
-        if (scope := self._scope(prefix, command)) is None:
-            self._dirty_prefixes.update(
-                (each, None) for each in self._index if each != LOCKS or not name or name.startswith(BUILT_IN)
-            )
-        else:
-            if prefix not in ("", LOCKS) and "" in self._index:
-                self._dirty_prefixes[""] = None
-            if (topics := self._index.get(prefix)) is not None:
-                affected = scope(self._machines[prefix], arguments)
-                if affected is None:
-                    self._dirty_prefixes[prefix] = None
-                for topic in () if affected is None else (None, *affected):
-                    self._dirty.update(topics.get(topic, ()))
-        if self._dirty or self._dirty_prefixes:
-            self._schedule()
+        scope = self._scope(prefix, command) if self._knows_effect else None
+        if scope is None:
+            self.mark_all(with_locks=not name or name.startswith(BUILT_IN))
+            return
+        for rounds in (self._turns, self._watches):
+            if prefix not in ("", LOCKS):
+                rounds.mark_prefix("")
+            if prefix in rounds.index:
+                self._mark_affected(rounds, prefix, scope, arguments)
+
+    @property
+    def _knows_effect(self) -> bool:
+        """Whether this member's class tells what the running entry touches. Other code may have run it."""
+        entry = self._machine.running
+        return entry is None or not entry.data.startswith(EXECUTED_PREFIX) or self._has_same_code(entry.term)
+
+    def _mark_affected(
+        self, rounds: Rounds[_Group], prefix: str, scope: TopicsOf, arguments: Sequence[Any]
+    ) -> None:
+        # Decoding and comparing arguments runs the application's code, which must not stop the batch.
+        with suppress(Exception):
+            if (affected := scope(self._machines[prefix], arguments)) is not None:
+                rounds.mark_topics(prefix, affected)
+                return
+        rounds.mark_prefix(prefix)
+
+    def mark_all(self, *, with_locks: bool = False) -> None:
+        """Have all queries of the application evaluated again."""
+        for rounds in (self._turns, self._watches):
+            for prefix in rounds.index:
+                if with_locks or prefix != LOCKS:
+                    rounds.mark_prefix(prefix)
 
     def _scope(self, prefix: str, method: str) -> TopicsOf | None:
         if (name := prefix + method) not in self._scopes:
@@ -410,26 +429,6 @@ class Waits:
             self._expedited = runtime.leader_id, index + _EXPEDITED_ENTRIES // 2, now + _EXPEDITE_SECONDS
             if runtime.leader_id in runtime.others:
                 send(runtime, Waiting(), [runtime.leader_id])
-
-    def _schedule(self) -> None:
-        if not self._scheduled:
-            self._scheduled = True
-            if self._loop.time() < self._not_before:
-                self._loop.call_at(self._not_before, self._evaluate_dirty)
-            else:
-                self._loop.call_soon(self._evaluate_dirty)
-
-    def _evaluate_dirty(self) -> None:
-        groups, self._dirty, self._scheduled = self._dirty, {}, False
-        for prefix in self._dirty_prefixes:
-            for each in self._index.get(prefix, {}).values():
-                groups.update(each)
-        self._dirty_prefixes.clear()
-        began = self._loop.time()
-        for group in groups:
-            self._evaluate(group)
-        if (seconds := self._loop.time() - began) > _SLOW_SECONDS:
-            self._not_before = began + seconds + min(_SLOW_FACTOR * seconds, _CHECK_SECONDS)
 
     def _evaluate(self, group: _Group, overdue: bool = False) -> None:
         group.has_items = None
@@ -457,10 +456,6 @@ class Waits:
                 limit = max(limit - max(group.woken, self._unapplied_claims(group.queue)), 0)
         self._wake(group, result, limit)
 
-    def _mark(self, group: _Group) -> None:
-        self._dirty[group] = None
-        self._schedule()
-
     async def _read_large(self, query: PreparedQuery, writable: asyncio.Event | None = None) -> bytes:
         """Return a result that has to be encoded in slices, or raise `UsageError` if it is too large."""
         timeout = max(self._reads.runtime.limits.request_timeout, _READ_SECONDS)
@@ -479,11 +474,11 @@ class Waits:
                 if known != current and not future.done():
                     future.set_result(result)
         waiters.clear()
-        await asyncio.sleep(min(_SLOW_FACTOR * (self._loop.time() - began), _CHECK_SECONDS))
+        await asyncio.sleep(pause_after(self._loop.time() - began))
         group.reading = None
         if group.outdated:
             group.outdated = False
-            self._mark(group)
+            group.rounds.mark(group)
 
     def _wake(self, group: _Group, result: bytes, limit: int | None) -> int:
         """Send a query result to at most `limit` callers that have not seen it, and return their number."""
@@ -565,7 +560,7 @@ class Waits:
         if request.other:
             other = self._group(reads.methods.prepare_query(request.other, FRAME_BYTES_MAX), False)
             groups[other] = request.known
-            self._mark(other)  # Its result may differ already.
+            other.rounds.mark(other)  # Its result may differ already.
         if not groups:
             raise UsageError("a wait for queues needs at least one")
         if await self._park(groups, timeout) is None:
@@ -580,9 +575,9 @@ class Waits:
             raise Stopped(_STOPPED)
         self._reads.check_readable()
         queues, now = self._queue_lists.find(request.names), self._machine.time
-        if self._scheduled or self._due <= now:  # Some groups have yet to be evaluated.
+        if not self._turns.is_idle or self._due <= now:  # Some groups have yet to be evaluated.
             for group in queues:
-                if group in self._dirty or group.prefix in self._dirty_prefixes or group.valid_until <= now:
+                if self._turns.is_marked(group) or group.valid_until <= now:
                     group.has_items = None
         candidates = [group for group in queues if group.has_items is not False]
         for group in candidates:
@@ -594,7 +589,7 @@ class Waits:
         result = self._reads.read(group.query.run, clock := QueryClock(self._machine.time))
         group.has_items = not (isinstance(result, bytes) and _available(result) == 0)
         if group.waiters and group.has_items:
-            self._mark(group)  # Their wake-up may depend on the deadline that is replaced here.
+            group.rounds.mark(group)  # Their wake-up may depend on the deadline that is replaced here.
         self._set_validity(group, clock.valid_until)
 
     def _observe_queue(self, name: str) -> _Group:

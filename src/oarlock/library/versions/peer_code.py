@@ -47,6 +47,8 @@ class PeerCode:
         unsure: For each command whose validation may differ, the members that `probe` has to ask.
         on_same_numbering: Called with a member that encoded values differently, once it has left or encodes
             them like this member.
+        on_edit: Called when a member has restarted with other sources. Until then, `leader_has_same_code` may
+            have been wrong about it.
     """
 
     def __init__(
@@ -73,6 +75,7 @@ class PeerCode:
         self._is_refusing = False
         self._renumbered: set[NodeId] = set()
         self.on_same_numbering: Callable[[NodeId], None] = lambda member: None
+        self.on_edit: Callable[[], None] = lambda: None
         self._first_sources: dict[NodeId, int] = {}
         """The `Code.sources` that this member has found on the others at its start."""
         self.unsure: dict[str, list[NodeId]] = {}
@@ -115,6 +118,8 @@ class PeerCode:
 
     def _receive(self, sender: NodeId, report: CodeReport) -> None:
         machine, before = self._machine, self._reports.get(sender)
+        if before is not None and before.sources != report.sources:
+            self.on_edit()
         schema = machine.schema if report.checksum == machine.schema_checksum else report.schema
         if before is not None and before.checksum == report.checksum:
             if report.bodies is msgspec.UNSET:  # The sender may not have learned this member's schema yet.
@@ -199,6 +204,16 @@ class PeerCode:
             each in self._schemas and (self._is_running(each) or self._reports[each].stands_by)
             for each in connected
         )
+
+    def leader_has_same_code(self, term: int) -> bool:
+        """Return whether the leader of a term is known to have this member's sources."""
+        raft = self._runtime.raft
+        if term != raft.term or not raft.leader_id:  # An earlier leader may have restarted since.
+            return False
+        if raft.leader_id == self._runtime.node_id:
+            return True
+        report = self._reports.get(raft.leader_id)
+        return report is not None and report.sources == self._code.sources
 
     async def wait(self, timeout: float) -> None:
         """Wait until `known`. Raises `RequestTimeout` or `Stopped`."""

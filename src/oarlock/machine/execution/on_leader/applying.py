@@ -6,6 +6,7 @@ Nothing here may decide against an entry's statements, because later entries wer
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from oarlock.errors import Busy, RequestError, UsageError, with_code
@@ -31,7 +32,24 @@ if TYPE_CHECKING:
     from oarlock.machine.adapter import MachineAdapter
 
 _ANY_COMMAND = "any/command"
-"""For `on_change`. This member's class may lack the real command, or take other arguments."""
+"""For `on_change`. It stands for a command that another build has run, or that this class would misread."""
+
+
+class _Arguments(Sequence[Any]):
+    """The arguments of a call, which are only decoded if they are read. That can raise anything."""
+
+    def __init__(self, adapter: MachineAdapter, call: Call) -> None:
+        self._adapter, self._call = adapter, call
+
+    @cached_property
+    def _decoded(self) -> list[Any]:
+        return self._adapter.bind(self._call)[1]
+
+    def __len__(self) -> int:
+        return len(self._decoded)
+
+    def __getitem__(self, place: Any) -> Any:
+        return self._decoded[place]
 
 
 class OnLeader:
@@ -97,7 +115,7 @@ class OnLeader:
         adapter, entry = self._adapter, decode_executed(command.data)
         call = decode_call(entry.call)
         if entry.subject is Subject.COMMAND:
-            return self._apply_command(entry, call, command)
+            return self._apply_command(dispatcher, entry, call, command)
         if entry.failed is not None:
             raise adapter.causes.error_of(entry.failed, command.term, has_caller=False)
         # The members of an earlier build stay current, and forward their calls.
@@ -115,7 +133,7 @@ class OnLeader:
             adapter.on_change("", ())
         return adapter.version
 
-    def _apply_command(self, entry: Executed, call: Call, command: Command) -> Any:
+    def _apply_command(self, dispatcher: Dispatcher, entry: Executed, call: Call, command: Command) -> Any:
         adapter, result = self._adapter, self._log.replay(entry, command.index)
         own = adapter.commands.by_name.get(call.name)
         name = call.name if own is None else own.name
@@ -139,7 +157,11 @@ class OnLeader:
         if call.session:
             adapter.sessions.settle(call, Outcome(VALUE, result, b"", called))
         if adapter.on_change is not None:
-            adapter.on_change(_ANY_COMMAND, ())
+            is_known = entry.signature and entry.signature == self._executor.signatures.of(call)
+            if is_known and dispatcher.may_execute(command.index):
+                adapter.on_change(name, _Arguments(adapter, call))
+            else:
+                adapter.on_change(_ANY_COMMAND, ())
         if adapter.recent is not None:
             record = adapter.record_of(command.index, bytes(entry.call), result)
             if self._executor.signatures.of(call) != entry.signature:
