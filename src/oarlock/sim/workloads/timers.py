@@ -1,7 +1,8 @@
 """The `timers` workload: alarms on both clocks, while the members are deployed with other builds.
 
 No alarm may ring early, and each has to ring in the end. The hosts' wall clocks differ, so an alarm at a time
-of day is early if it rings before the fastest of them has reached it.
+of day is early if it rings before the fastest of them has reached it. In most runs, the clock of the first
+leader is wrong by a year whenever that member knows enough other clocks to tell.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, cast
 
+from oarlock.library.member.time_of_day import CLOCKS_MIN, TOLERANCE_SECONDS
 from oarlock.machine import Command, StateMachine, command, now, query
 from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
@@ -18,6 +20,7 @@ from oarlock.sim.engine.member import SimMember
 from oarlock.sim.workloads.builds.members import BuildMember, BuildMembers
 from oarlock.sim.workloads.workload import Client
 
+YEAR = 365 * 24 * 3600.0
 _FIRST_DAY = 1.8e9
 _SKEW_SECONDS = 0.5
 """By how much a host's wall clock may be behind. Each process gets another offset."""
@@ -79,20 +82,33 @@ class Alarms(StateMachine):
 class TimersWorkload(BuildMembers):
     """Implements `oarlock.sim.workloads.workload.Workload`.
 
+    Args:
+        clock_error: By how many seconds one member's clock is ahead. By default, the seed decides.
+
     Attributes:
         acknowledged: The alarms that have to ring.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, clock_error: float | None = None) -> None:
         super().__init__({"first": Alarms, "second": Alarms})
         self.acknowledged: set[int] = set()
         self._alarms = 0
+        self._clock_error, self._wrong_member = clock_error, 0
 
     def member_started(self, member: SimMember) -> None:
         world = member.world
         skew = world.stream(f"wall clock/{member.name}/{member.starts}").uniform(0.0, _SKEW_SECONDS)
-        self.processes[member.name].components.wall_clock = lambda: _FIRST_DAY + world.now - skew
+        if self._clock_error is None:
+            self._clock_error = world.stream("wrong clock").choice((0.0, YEAR, -YEAR))
+        process = self.processes[member.name]
+        process.components.wall_clock = lambda: _FIRST_DAY + world.now - skew + self._error_of(process)
         super().member_started(member)
+
+    def _error_of(self, process: BuildMember) -> float:
+        if (runtime := process.runtime) is None or process.components.time_of_day.clock_count < CLOCKS_MIN:
+            return 0.0
+        self._wrong_member = self._wrong_member or runtime.leader_id
+        return (self._clock_error or 0.0) if runtime.node_id == self._wrong_member else 0.0
 
     def refused(self, process: BuildMember, why: str) -> None:
         raise AssertionError(f"the build {process.build} cannot load the state: {why}")
@@ -101,8 +117,10 @@ class TimersWorkload(BuildMembers):
         alarms, member = cast(Alarms, process.machine), getattr(process, "member", None)
         if alarms.is_ahead:
             raise AssertionError(f"a timer was early: index {command.index} got a time after its own")
-        if member is not None and alarms.latest_date.timestamp() > _FIRST_DAY + member.world.now:
-            raise AssertionError(f"a timer was early: no host's clock has reached {alarms.latest_date}")
+        # The median is carried forward on a monotonic clock, which the faults let drift and jump.
+        margin = TOLERANCE_SECONDS if self._clock_error else 0.0
+        if member is not None and alarms.latest_date.timestamp() > _FIRST_DAY + member.world.now + margin:
+            raise AssertionError(f"a timer was early: no right clock has reached {alarms.latest_date}")
 
     async def handle(self, process: BuildMember, request: Any, timeout: float) -> Any:
         method, *arguments = request
