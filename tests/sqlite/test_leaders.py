@@ -275,10 +275,10 @@ async def test_a_failed_upgrade_without_a_build_leaves_the_members_healthy(clust
         def index(self) -> None:
             self.db.execute("create unique index one on audit (source)")
 
-    replicas = await cluster.start_three(Till)
+    replicas = await cluster.start_three(Till, build=False)
     await asyncio.gather(*(each.submit(Till.pay) for each in replicas))
     await asyncio.gather(*(each.close() for each in replicas))
-    replicas = await cluster.start_three(Unique)
+    replicas = await cluster.start_three(Unique, build=False)
     await until(lambda: all("UNIQUE" in "".join(each.status().machine.warnings) for each in replicas))
     await replicas[1].submit(Till.sql, "delete from audit where id > 1")
     assert await replicas[2].upgrade() == 2

@@ -97,7 +97,8 @@ def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
     with closing(PortReservation()) as ports, pytest.MonkeyPatch.context() as patch:
         patch.setattr(snapshot_timing, "PAUSE_SECONDS", 3600)
         options = {"initial_cluster": f"a=http://{HOST}:{ports.take()}", "request_timeout": PATIENCE}
-        with Replica(Diary(), name="a", data_dir=data, **options) as replica:
+        # With a build, the stop would log an entry after the last command.
+        with Replica(Diary(), name="a", data_dir=data, build=False, **options) as replica:
             replica.upgrade()
             replica.snapshot()
             with replica.session() as session:

@@ -416,9 +416,9 @@ def test_the_automatic_build_is_the_same_in_every_process(tmp_path) -> None:
     assert len({subprocess.check_output(command, cwd=tmp_path, env=each) for each in environments}) == 1
 
 
-def test_only_a_program_s_own_class_of_objects_has_an_automatic_build() -> None:
+def test_only_a_program_s_own_class_has_an_automatic_build() -> None:
     class Database(SqliteMachine):
         pass
 
     machines = Counter(), NoState(), Structures(), Dict[str, int](), Database()
-    assert [default_build(MachineAdapter(each)) for each in machines] == [AUTOMATIC, "", "", "", ""]
+    assert [default_build(MachineAdapter(each)) for each in machines] == [AUTOMATIC, "", "", "", AUTOMATIC]

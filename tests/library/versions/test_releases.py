@@ -74,7 +74,8 @@ from oarlock.machine.adapter import MachineAdapter
 
 for kind in sys.argv[1:]:
     adapter = MachineAdapter(getattr(shop, kind)())
-    checked = CheckedMachine(adapter, None, build=default_build(adapter))
+    build = "" if kind == "InTables" else default_build(adapter)  # 0.11 has none on SQLite.
+    checked = CheckedMachine(adapter, None, build=build)
     print(kind, checked.code.whole, checked.code.sources, checked.bytecode, checked.tracker.own[:2])
 """
 ADD_AND_CRASH = """
