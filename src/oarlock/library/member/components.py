@@ -148,6 +148,7 @@ class Components:
             on_majority=machine.note_majority,
             on_other_code=machine.note_other_code,
             refuses_edits=lambda: machine.refuses_edits,
+            bystanders=lambda: rollout.with_other_versions() if machine.tracker.tenure.build else (),
         )
         features = Features(runtime, adapter, rollout, restored)
         self.frontend = frontend = Frontend(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 import msgspec
 
@@ -40,6 +40,7 @@ class PeerCode:
         on_majority: Called with the `Code.sources` that a majority runs without this member, or 0.
         on_other_code: Called with the code and the name of a member that had other sources at the start.
         refuses_edits: Returns whether edited commands have to be refused, because no build can protect them.
+        bystanders: Returns the members that a build keeps from executing, so their code limits no call.
 
     Attributes:
         known: Whether the classes of a majority are known, and the other members have had time to answer.
@@ -60,6 +61,7 @@ class PeerCode:
         on_majority: Callable[[int], None],
         on_other_code: Callable[[Code, str], None],
         refuses_edits: Callable[[], bool] = lambda: False,
+        bystanders: Callable[[], Collection[NodeId]] = tuple,
     ) -> None:
         self._runtime = runtime = table.runtime
         self._machine, self._code = machine, code
@@ -71,7 +73,7 @@ class PeerCode:
         """The commands whose parameters differ on some member."""
         self._edited: dict[NodeId, list[str]] = {}
         """The commands that are refused, by the member whose code for them differs."""
-        self._refuses_edits = refuses_edits
+        self._refuses_edits, self._bystanders = refuses_edits, bystanders
         self._is_refusing = False
         self._renumbered: set[NodeId] = set()
         self.on_same_numbering: Callable[[NodeId], None] = lambda member: None
@@ -227,10 +229,11 @@ class PeerCode:
         """Raise `WrongVersion` if a running member, or the majority, could not apply a call."""
         if call.name not in self._differing:
             return
+        bystanders = self._bystanders()
         objections = {
             member: text
             for member, schema in self._schemas.items()
-            if (text := self._objection(call, schema))
+            if member not in bystanders and (text := self._objection(call, schema))
         }
         for member, names in self._edited.items():
             if call.name in names:
@@ -239,7 +242,7 @@ class PeerCode:
 
     async def probe(self, call: Call, data: bytes) -> None:
         """Like `check`, for a command in `unsure`. Waits until a majority has responded."""
-        members = self.unsure[call.name]
+        members = [each for each in self.unsure[call.name] if each not in self._bystanders()]
 
         def suffice(answers: Mapping[NodeId, str]) -> bool:
             return self._is_quorum(each for each in self._schemas if each in answers or each not in members)
