@@ -3,6 +3,7 @@
 import fcntl
 import json
 import os
+import time
 from pathlib import Path
 
 from celery import Celery
@@ -44,6 +45,12 @@ def create(directory: Path, url: str, settings: dict) -> Celery:
         with (directory / "gate").open() as gate:
             fcntl.flock(gate, fcntl.LOCK_SH)
         return note(value)
+
+    @app.task(name="linger", shared=False)
+    def linger():
+        write("linger", None)
+        while not (directory / "leave").exists():  # Unlike `flock`, this lets other greenlets run.
+            time.sleep(0.05)
 
     @app.task(name="total", shared=False)
     def total(values):

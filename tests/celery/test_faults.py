@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import threading
 import time
 from collections.abc import Iterator
@@ -115,3 +117,24 @@ def test_the_8_tasks_of_a_killed_worker_return_with_its_lease(members: Members, 
     shop.worker()
     assert shop.app.ResultSet(results).get(PATIENCE) == list(range(8))
     assert sorted(shop.ledger("note")) == list(range(8))
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
+def test_a_frozen_worker_does_not_start_the_tasks_that_it_has_lost(members: Members, shop: Shop, pool: str):
+    with connect(members.client_file, request_timeout=PATIENCE) as cluster:
+        queue = cluster.queue(f"{shop.prefix}/celery")
+        worker = shop.worker(f"--pool {pool} --concurrency 1", lease=4, task_acks_late=False)
+        shop.linger.delay()
+        shop.until(lambda: shop.ledger("linger") and not queue.size())
+        for each in range(3):
+            shop.note.delay(each)
+        shop.until(lambda: shop.log().count(" received") >= (2 if pool == "gevent" else 4))
+        os.killpg(worker.pid, signal.SIGSTOP)
+        shop.until(lambda: queue.waiting() == 3)
+        queue.clear()  # This stands for another worker, which has run them.
+    (shop.directory / "leave").touch()
+    os.killpg(worker.pid, signal.SIGCONT)
+    assert shop.note.delay("last").get(PATIENCE) == "last"
+    assert (shop.ledger("note"), stop(worker)) == (["last"], 0)
+    assert "is not started" in shop.log()
+    assert "Traceback" not in shop.log()

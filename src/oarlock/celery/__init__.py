@@ -6,8 +6,8 @@
     result_backend = "oarlock://"
 
 Reading order: `clusters` and `settings`; `transport` and `channel`, with `publishing` to send, and
-`connection`, `inbox` and `fatal_tasks` to receive; `backend`, with `waiting`, `shortening` and `chords`;
-`beat`.
+`connection`, `inbox`, `fatal_tasks` and `lost_tasks` to receive; `backend`, with `waiting`, `shortening` and
+`chords`; `beat`.
 """
 
 from __future__ import annotations

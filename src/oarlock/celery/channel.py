@@ -12,7 +12,7 @@ from celery import current_app
 from kombu.transport import base
 
 from oarlock.celery.clusters import is_worker, text_of, timeout_in
-from oarlock.celery.connection import Connection, Receiver
+from oarlock.celery.connection import Connection, Receiver, is_lost
 from oarlock.celery.envelopes import Delivery, Envelope, Outgoing, unpack
 from oarlock.celery.errors import as_connection_errors, as_kombu_errors
 from oarlock.celery.publishing import Binding
@@ -273,6 +273,20 @@ class Channel(base.StdChannel):  # type: ignore[misc]
                     consumer.requeue(job, delay=0, error=why)
                 else:
                     consumer.reject(job, why)
+
+    def give_up_if_lost(self, delivery_tag: str) -> bool:
+        """Return whether another worker may have got an unacknowledged job, and if so, forget the job.
+
+        This is safe in any thread, and does not wait for the cluster.
+        """
+        with self._shared.replacing:
+            if (job := self.unacknowledged.get(delivery_tag)) is None:
+                return self.connection is None  # Closing has returned the job to its queue.
+            if not is_lost(job):
+                return False
+            self.unacknowledged.pop(delivery_tag, None)
+        self._shared.requeue_soon(job)
+        return True
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in (*self.unacknowledged, *self._gotten):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
@@ -75,6 +76,7 @@ class Connection:
         auto_deleted: The declared queues that may end with their consumers.
         arguments: The arguments of the declared queues, such as `x-expires`, until they are bound.
         receivers: The receivers by their consumer tags.
+        replacing: Is held while an unacknowledged job that is lost gets replaced or given up.
     """
 
     def __init__(self, client: Any, cluster: Cluster) -> None:
@@ -87,6 +89,7 @@ class Connection:
         self.arguments: dict[str, dict[str, Any]] = {}
         self.subscriptions: dict[str, _Subscription] = {}
         self.receivers: dict[str, Receiver] = {}
+        self.replacing = threading.Lock()
         self.hub: Any = None
         self.numbers = count(1)
         self._inbox: Inbox | None = None
@@ -112,6 +115,10 @@ class Connection:
                 self.hub.remove(self._inbox.bell)
             self._inbox.close()
             self._inbox = None
+
+    def requeue_soon(self, job: Delivery) -> None:
+        if (inbox := self._inbox) is not None:  # Otherwise, the lease has ended.
+            inbox.requeue_soon(job)
 
     # ---- Subscriptions and receivers
 
@@ -196,7 +203,7 @@ class Connection:
     def _deliver_job(self, job: Delivery) -> bool:
         """Return whether a job was passed to a callback."""
         receiver = next((each for each in self.receivers.values() if job.source in each.sources), None)
-        if receiver is None or _is_lost(job):
+        if receiver is None or is_lost(job):
             self.inbox.requeue(job)
             return False
         channel = receiver.channel
@@ -224,11 +231,12 @@ class Connection:
 
     def _adopt(self, channel: Channel, job: Delivery) -> bool:
         """If Celery still has a job from a lease that was lost, let it settle the new delivery instead."""
-        for tag, lost in channel.unacknowledged.copy().items():
-            if (lost.source, lost.id) == (job.source, job.id):
-                channel.unacknowledged[tag] = job
-                self.inbox.requeue(lost)  # This only frees its room.
-                return True
+        with self.replacing:
+            for tag, lost in channel.unacknowledged.copy().items():
+                if (lost.source, lost.id) == (job.source, job.id):
+                    channel.unacknowledged[tag] = job
+                    self.requeue_soon(lost)  # This only frees its room.
+                    return True
         return False
 
 
@@ -241,7 +249,8 @@ def _is_revoked(task_id: object) -> bool:
     return isinstance(task_id, str) and task_id in revoked
 
 
-def _is_lost(job: Delivery) -> bool:
+def is_lost(job: Delivery) -> bool:
+    """Return whether a job was settled, or its lease may have ended."""
     try:
         job.check()
     except LockLost:

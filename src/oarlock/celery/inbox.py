@@ -41,6 +41,8 @@ class Inbox:
         self._jobs: deque[Delivery] = deque()
         self._done: list[Delivery] = []
         """The jobs that the next take acknowledges."""
+        self._returned: list[Delivery] = []
+        """The jobs that the thread requeues before the next take."""
         self._error: BaseException | None = None
         self._is_closed = self._is_ringing = False
         self.bell, self._clapper = socket.socketpair()
@@ -101,6 +103,13 @@ class Inbox:
             self._changed.notify_all()
         self._consumer.wake()
 
+    def requeue_soon(self, delivery: Delivery) -> None:
+        """Return a job to its queue before the next take, without waiting."""
+        with self._changed:
+            self._returned.append(delivery)
+            self._changed.notify_all()
+        self._consumer.wake()
+
     def acknowledge(self, delivery: Delivery) -> None:
         with suppress(RequestError):  # The consumer keeps trying.
             self._consumer.ack(delivery)
@@ -145,7 +154,9 @@ class Inbox:
 
     def _run(self) -> None:
         try:
-            while self._wait_until(lambda: self._done or not self._messages):
+            while self._wait_until(lambda: self._done or self._returned or not self._messages):
+                while self._returned and not self._is_closed:
+                    self.requeue(self._returned.pop())
                 self._take()
         except BaseException as error:  # Otherwise, the worker would stay alive and consume nothing.
             self._fail(error)

@@ -14,6 +14,7 @@ from oarlock.celery.channel import EXCHANGE_TYPES, Channel
 from oarlock.celery.clusters import cluster_in, file_in, is_worker, urls_of, without_credentials
 from oarlock.celery.connection import Connection
 from oarlock.celery.errors import as_connection_errors
+from oarlock.celery.lost_tasks import check_before_start
 from oarlock.celery.settings import check_broker
 from oarlock.errors import UsageError
 from oarlock.sync import Cluster
@@ -29,6 +30,11 @@ def _enable_mingle(**_: Any) -> None:
     from celery.worker.consumer.mingle import Mingle
 
     Mingle.compatible_transports.add(_DRIVER)
+
+
+@signals.task_received.connect  # type: ignore[untyped-decorator]
+def _guard_start(sender: Any, request: Any, **_: Any) -> None:
+    check_before_start(sender, request)
 
 
 class Transport(base.Transport):  # type: ignore[misc]
