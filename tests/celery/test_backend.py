@@ -138,6 +138,50 @@ def test_results_at_their_budget_do_not_stop_tasks(shop: Shop, oarlock_member: A
     shop.note.delay(3)
 
 
+def test_a_caller_learns_that_a_task_without_room_has_ended(shop: Shop, oarlock_member: Any) -> None:
+    backend, result = shop.app.backend, shop.app.AsyncResult
+    backend.mark_as_started("long")
+    oarlock_member.client.dict(f"{shop.prefix}-results").budget(1)
+    backend.mark_as_done("short", 7)
+    backend.mark_as_done("long", "x" * 2000)
+    backend.mark_as_failure("failed", LookupError("x" * 2000))
+    backend.mark_as_failure("short", LookupError("a late timeout"))
+    assert [result(each).state for each in ("short", "long", "other")] == ["SUCCESS", "FAILURE", "PENDING"]
+    assert result("short").get(timeout=0.01) == 7
+    for task, state in (("long", "SUCCESS"), ("failed", "FAILURE")):
+        with pytest.raises(exceptions.BackendStoreError, match=f"state {state}, but .* raise the budget"):
+            result(task).get(timeout=0.01)
+    result("short").forget()
+    assert result("short").state == "PENDING"
+
+
+def test_a_wait_without_a_timeout_ends_if_the_result_has_no_room(shop, oarlock_member, monkeypatch):
+    monkeypatch.setattr(waiting, "_LOOK_SECONDS_MIN", 0.01)
+    monkeypatch.setattr(waiting, "_WINDOW", 2)
+    oarlock_member.client.dict(f"{shop.prefix}-results").budget(1)
+    results = shop.app.ResultSet([shop.app.AsyncResult(each) for each in "abcde"])
+    pool = ThreadPoolExecutor(1)
+    joined = pool.submit(results.get)
+    for each in "abcde":
+        shop.app.backend.mark_as_done(each, each)
+    assert joined.result(PATIENCE) == list("abcde")
+    pool.shutdown()
+
+
+@pytest.mark.parametrize("limit", ["budget", "cluster"])
+def test_the_latest_ends_evict_the_oldest_ones(shop: Shop, oarlock_member: Any, limit: str) -> None:
+    backend, cluster = shop.app.backend, oarlock_member.client
+    cluster.dict(f"{shop.prefix}-results").budget(1)
+    (overflow := cluster.dict(f"{shop.prefix}-results-overflow")).budget(5000 if limit == "budget" else 10**6)
+    for number in range(20):
+        if (limit, number) == ("cluster", 15):
+            cluster.submit(Structures.limit, 1)
+        backend.mark_as_done(str(number), number)
+        assert shop.app.AsyncResult(str(number)).state == "SUCCESS"
+    assert shop.app.AsyncResult("0").state == "PENDING"
+    assert 0 < overflow.size() < 15
+
+
 def test_an_operators_budget_is_kept(shop: Shop, oarlock_member: Any) -> None:
     oarlock_member.client.dict(f"{shop.prefix}-results").budget(12345)
     shop.app.backend.mark_as_done("id", 1)
@@ -232,7 +276,8 @@ def test_a_nested_chord_does_not_wait_for_a_result_that_had_no_room(
     inner = shop.app.GroupResult("inner", [shop.app.AsyncResult(f"part{each}") for each in range(2)])
     shop.app.backend.apply_chord(("g", [inner]), None)
     if not has_room:
-        oarlock_member.client.dict(f"{shop.prefix}-results").budget(1)
+        for name in ("results", "results-overflow"):
+            oarlock_member.client.dict(f"{shop.prefix}-{name}").budget(1)
     chord.finish(0)
     chord.finish(1)
     assert chord.sent() == (["[[[[0, 10"] if has_room else [])

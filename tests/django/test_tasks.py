@@ -212,12 +212,13 @@ def test_results_at_their_budget_stop_neither_enqueueing_nor_workers(site: Site,
     worker = site.worker()
     last = site("[note.enqueue(each) for each in range(20)][-1]")
     site.until(lambda: len(site.events("task_finished")) == 20)
-    with pytest.raises(Raised, match="TaskResultDoesNotExist"):  # It must not seem to wait or to run.
-        site.result(last)
+    assert site.result(last)["status"] == "SUCCESSFUL"
+    long = site.finished(site("note.enqueue('x' * 2000)"))
+    assert (long["status"], "the task has succeeded, but there is no room" in str(long)) == ("FAILED", True)
     assert stop(worker) == 0
     client = oarlock_member.client
-    assert (site.notes(), client.queue(QUEUE).size()) == (list(range(20)), 0)
-    assert 0 < site.log().count("is dropped: raise RESULT_BUDGET") == 20 - client.dict(RESULTS).size() < 20
+    assert (site.notes(), client.queue(QUEUE).size()) == ([*range(20), "x" * 2000], 0)
+    assert 0 < site.log().count("has no room: raise RESULT_BUDGET") == 21 - client.dict(RESULTS).size() < 20
     [results] = (each for each in client.structures() if each.name == RESULTS)
     assert results.bytes / client.dict(RESULTS).size() < 700  # as the guide says, apart from the schema
     assert site.result(enqueued := site("note.enqueue(20)"))["status"] == "READY"

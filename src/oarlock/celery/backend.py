@@ -18,7 +18,6 @@ from celery.result import GroupResult, ResultSet, allow_join_result
 from kombu.exceptions import EncodeError
 from kombu.utils.compat import detect_environment
 
-from oarlock.celery.budgets import ensure_budget
 from oarlock.celery.chords import Chords, Part
 from oarlock.celery.clusters import (
     SCHEME,
@@ -35,7 +34,8 @@ from oarlock.celery.settings import check_backend, warn_once
 from oarlock.celery.shortening import replacements, short_exception
 from oarlock.celery.waiting import changes, has_listener, read_many
 from oarlock.errors import Busy, ConditionFailed, OutcomeUnknown, RequestError, RequestTimeout, UsageError
-from oarlock.sync import Cluster, NamedDict
+from oarlock.sync import Cluster, NamedDict, Transaction
+from oarlock.sync.budgets import RECORD_BYTES_MAX, Overflow, ensure_budget
 
 _log = logging.getLogger("oarlock.celery")
 
@@ -49,7 +49,7 @@ Meta = dict[str, Any]
 
 
 class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
-    """Stores results in a named dictionary, and waits for them without polling.
+    """Stores results in a named dictionary, and waits for them with a watch.
 
     It reads `global_keyprefix` and `timeout` from `result_backend_transport_options`.
     """
@@ -99,6 +99,11 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     def _stored(self) -> NamedDict[Any]:
         return self._results.within(timeout_in(self._options))
 
+    @cached_property
+    def _overflow(self) -> Overflow[Any]:
+        records = self._cluster.dict(f"{self._results.name}-overflow")
+        return Overflow(self._cluster, records, timeout_in(self._options))
+
     @property
     def _chords(self) -> Chords:
         expires = getattr(self, "chord_expires", self.expires) or None  # Celery 5.6 lacks the former.
@@ -112,14 +117,30 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     def mget(self, keys: Iterable[str | bytes]) -> list[Any]:
         """Return the value of each key, or None, in a list, as Redis does."""
         names = list(map(text_of, keys))
-        return list(map(read_many(self._stored, names).get, names))
+        found = read_many(self._stored, names)
+        for key, ended in read_many(self._overflow.records, names).items():
+            if key not in found or self.decode(found[key])["status"] not in states.READY_STATES:
+                found[key] = ended
+        return list(map(found.get, names))
+
+    def _get_task_meta_for(self, task_id: str) -> Any:
+        meta = super()._get_task_meta_for(task_id)
+        if meta["status"] in states.READY_STATES:
+            return meta
+        ended = self._overflow.records.get(self.get_key_for_task(task_id))
+        return meta if ended is None else self.decode_result(ended)
+
+    def task_result_exists(self, task_id: str) -> bool:
+        return self.mget([self.get_key_for_task(task_id)]) != [None]
 
     def set(self, key: str | bytes, value: str | bytes) -> None:
         with self._storing(value):
             self._stored.set(text_of(key), value, self.expires or None)
 
     def delete(self, key: str | bytes) -> None:
-        self._stored.pop(text_of(key))
+        self._stored.pop(name := text_of(key))
+        if self._overflow.records.get(name) is not None:
+            self._overflow.records.pop(name)
 
     def expire(self, key: str | bytes, value: float | None) -> None:
         self._stored.expire(text_of(key), self.prepare_expires(value or 0) or None)
@@ -129,10 +150,8 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
     ) -> Any:
         """Store a state unless the task has succeeded, which a second run or a late timeout must not undo."""
         meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
-        key, value = (
-            self.get_key_for_task(task_id),
-            self._encode_to_fit({**meta, "task_id": text_of(task_id)}),
-        )
+        meta = {**meta, "task_id": text_of(task_id)}
+        key, value = self.get_key_for_task(task_id), self._encode_to_fit(meta)
         ttl = (self._failure_expires if state == states.FAILURE else self.expires) or None
         try:
             with self._storing(value):
@@ -141,7 +160,35 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         except BackendStoreError as error:
             # Raising would keep Celery from running or retrying the task, or from continuing its chord.
             _log.error("the state %s of the task %s is not stored: %s", state, task_id, error)
+            if state in states.READY_STATES:
+                self._note_end(key, meta, value, ttl)
         return result
+
+    def _note_end(self, key: str, meta: Meta, value: str | bytes, ttl: float | None) -> None:
+        """Store a short record of a task whose result has no room, so that nobody waits for it in vain."""
+        state, records = meta["status"], self._overflow.records
+        if size_of(value) > RECORD_BYTES_MAX:
+            error = BackendStoreError(f"the task has ended in the state {state}, but {self._no_room}")
+            # A success without its value would look as if the task had returned None.
+            status = states.FAILURE if state == states.SUCCESS else state
+            outcome = {"status": status, "result": self.prepare_exception(error), "traceback": None}
+            kept = {name: meta.get(name) for name in ("task_id", "date_done")}
+            value = self.encode({**outcome, **kept, "children": []})
+
+        def write(tx: Transaction) -> None:
+            (tx.on(records).set if state == states.SUCCESS else tx.on(records).add)(key, value, ttl)
+
+        try:
+            self._overflow.store(write)
+        except RequestError as error:
+            if not is_full(error):
+                raise
+            _log.error("nobody learns that the task %s has ended: %s", meta["task_id"], error)
+
+    @property
+    def _no_room(self) -> str:
+        name = self._results.name
+        return f"there is no room for the result: lower result_expires, or raise the budget of {name!r}"
 
     def _encode_to_fit(self, meta: Meta) -> str | bytes:
         """Encode a record. If it is too large, shorten its largest fields, except for a return value."""
@@ -189,10 +236,7 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         except RequestError as error:
             if not is_full(error):
                 raise
-            raise BackendStoreError(
-                f"there is no room for a result: lower result_expires, or raise the budget of "
-                f"{self._results.name!r}: {error}"
-            ) from error
+            raise BackendStoreError(f"{self._no_room}: {error}") from error
 
     # ---- Waiting
 
@@ -230,8 +274,10 @@ class Backend(BaseKeyValueStoreBackend):  # type: ignore[misc]
         self._ensure_not_eager()
         pending = {self.get_key_for_task(each): each for each in task_ids}
         interval = (interval or 1.0) if has_listener(on_interval) else None
-        for news in changes(self._results, pending, timeout, interval):
+        for news in changes(self._results, self._overflow.records, pending, timeout, interval):
             for key, value in news:
+                if key not in pending:  # It is in both dictionaries.
+                    continue
                 meta = self.decode_result(value)
                 if on_message is not None:
                     on_message(meta)

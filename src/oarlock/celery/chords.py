@@ -12,11 +12,11 @@ from itertools import count, islice
 from typing import NamedTuple
 from zlib import crc32
 
-from oarlock.celery.budgets import ensure_budget
 from oarlock.celery.clusters import is_full
 from oarlock.celery.publishing import publishing_with
 from oarlock.errors import ConditionFailed, LockLost, RequestError
 from oarlock.sync import Cluster, Transaction
+from oarlock.sync.budgets import ensure_budget
 
 BUDGET_BYTES = 64 << 20
 _STEPS = 1000

@@ -11,7 +11,9 @@ import traceback
 from typing import Literal, Self
 
 import msgspec
+from msgspec.structs import replace
 
+from oarlock.batteries import Full
 from oarlock.django.framework import normalize_json
 from oarlock.errors import UsageError
 
@@ -69,6 +71,21 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     finished_at: float | None = None
     return_value: str = "null"
     failure: Failure | None = None
+
+
+def without_result(record: Record) -> Record:
+    """Return a short record of a task that has finished, which says why it has no result."""
+    ending = "succeeded" if record.failure is None else "failed"
+    error = Full(
+        f"the task has {ending}, but there is no room for its arguments and its result: raise RESULT_BUDGET, "
+        "or lower RESULT_TTL"
+    )
+    failure = Failure.of(error)
+    if record.failure is not None:
+        failure = replace(failure, exception_class_path=record.failure.exception_class_path)
+    # A success without its value would look as if the task had returned None.
+    call = replace(record.call, arguments="[[],{}]")
+    return replace(record, call=call, status="FAILED", return_value="null", failure=failure)
 
 
 def to_json(value: object, what: str) -> str:

@@ -1,7 +1,8 @@
 """`Store`: the queues and the results of one backend.
 
 A task is one job until it has finished, and that job also tells its state. So enqueueing writes no result,
-and a full budget for results cannot stop it. One transaction then replaces the job with its result.
+and a full budget for results cannot stop it. One transaction then replaces the job with its result, or
+with a short record in the overflow.
 """
 
 from __future__ import annotations
@@ -12,10 +13,13 @@ import time
 from collections.abc import Collection
 from functools import cache
 
+import msgspec
+
 import oarlock
 from oarlock.django.options import Options
-from oarlock.django.records import Call, Failure, Record
-from oarlock.sync import Cluster, NamedQueue, connect
+from oarlock.django.records import Call, Failure, Record, without_result
+from oarlock.sync import Cluster, NamedQueue, Transaction, connect
+from oarlock.sync.budgets import RECORD_BYTES_MAX, Overflow
 
 _ID = re.compile(r"[0-9a-f]{24}-(?P<queue>[0-9a-f]{12})-(?P<job>[0-9a-f]{1,16})")
 """The ID of a result: the call's nonce, and where its job is. Django allows 64 characters."""
@@ -41,6 +45,8 @@ class Store:
     def __init__(self, options: Options, queues: Collection[str]) -> None:
         self.cluster = _client(options.cluster, options.timeout)
         self.results = self.cluster.dict(f"{options.prefix}/results", Record)
+        records = self.cluster.dict(f"{options.prefix}/overflow", Record)
+        self._overflow = Overflow(self.cluster, records, options.timeout)
         self._options, self._queues = options, queues
         self._queue_prefix = f"{options.prefix}/queue/"
 
@@ -64,7 +70,13 @@ class Store:
         job = None if queue is None else self.queue(queue).job(int(parts["job"], 16))
         if job is not None and result_id(job.item, job.id) == id:
             return _describe(id, job)
-        return self.results.get(id)
+        return self.results.get(id) or self._overflow.records.get(id)
+
+    def has_finished(self, record: Record) -> bool:
+        """Return whether a record is stored, perhaps without its result."""
+        return self.results.get(record.id) == record or self._overflow.records.get(record.id) == _short(
+            record
+        )
 
     def limit_results(self) -> None:
         self.results.budget(self._options.result_budget)
@@ -74,6 +86,15 @@ class Store:
         with self.cluster.transaction() as tx:
             tx.acknowledge(delivery)
             tx.on(self.results).set(record.id, record, ttl=self._options.result_ttl)
+
+    def finish_without_room(self, delivery: oarlock.Delivery[Call], record: Record) -> None:
+        """Like `finish`, for a result that has no room. Only a short one is kept."""
+
+        def write(tx: Transaction) -> None:
+            tx.acknowledge(delivery)
+            tx.on(self._overflow.records).set(record.id, _short(record), ttl=self._options.result_ttl)
+
+        self._overflow.store(write)
 
     def _queue_with(self, digest: str) -> str | None:
         for name in self._queues:
@@ -85,6 +106,10 @@ class Store:
             if name != each.name and _digest(name) == digest:
                 return name
         return None
+
+
+def _short(record: Record) -> Record:
+    return record if len(msgspec.msgpack.encode(record)) <= RECORD_BYTES_MAX else without_result(record)
 
 
 def _describe(id: str, job: oarlock.JobInfo[Call]) -> Record:

@@ -214,17 +214,13 @@ class Worker:
         while not self._is_aborted:
             try:
                 try:
-                    self._store.finish(delivery, record)
+                    self._store_result(delivery, record)
                     return True
                 except ConditionFailed:  # An earlier attempt may have been applied without a response.
-                    return is_repeated and self._store.results.get(record.id) == record
+                    return is_repeated and self._store.has_finished(record)
             except (CommandFailed, OutOfSpace) as error:
                 # The task has had its effects, so it must neither run again nor hold up the others.
-                _log.error(
-                    "the result of %s is dropped: raise RESULT_BUDGET, lower RESULT_TTL, or make room: %s",
-                    _label(record),
-                    error,
-                )
+                _log.error("the result of %s is dropped: %s", _label(record), error)
                 with suppress(*_OUTAGE):
                     return self._consumer.ack(delivery)
                 return True
@@ -234,6 +230,14 @@ class Worker:
                 is_repeated = True
                 time.sleep(_PAUSE_SECONDS)
         return False
+
+    def _store_result(self, delivery: oarlock.Delivery[Call], record: Record) -> None:
+        try:
+            self._store.finish(delivery, record)
+        except CommandFailed as error:
+            advice = "raise RESULT_BUDGET, lower RESULT_TTL, or make room"
+            _log.error("the result of %s has no room: %s: %s", _label(record), advice, error)
+            self._store.finish_without_room(delivery, record)
 
     def _announce(self, keeper: Keeper, outcome: Announce) -> None:
         if isinstance(reply := keeper.ask(outcome), TimedOut | Crashed):

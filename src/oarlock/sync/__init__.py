@@ -9,7 +9,7 @@
 
 Reading order: `background`, which runs the event loop; then `held` and `items`, and `client`, `lease` and
 `watch`, or `handle`, `replica`, `remote`, `held_lease`, `recipes`, `leadership` and `changes`. Results and
-errors have the same types as in `oarlock.client` and `oarlock`.
+errors have the same types as in `oarlock.client` and `oarlock`. `budgets` serves the two task backends.
 """
 
 from __future__ import annotations
