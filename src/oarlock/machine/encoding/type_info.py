@@ -29,7 +29,8 @@ def info_of(tree: Tree) -> types.Type:
 def _info(tree: Tree, records: dict[Tree, Any]) -> types.Type:
     if tree.native is not None or tree.kind is Kind.LEAF:
         return native_info(tree)
-    if not tree.has_unknown_containers and has_aliased_fields(tree):
+    # To describe a type, msgspec builds its decoder.
+    if not (tree.has_unknown_containers or tree.crashes_msgspec) and has_aliased_fields(tree):
         with suppress(TypeError):  # Something else than an alias keeps msgspec from decoding the type.
             return native_info(tree)
     if tree.kind is Kind.RECORD:

@@ -49,6 +49,7 @@ _CONTAINERS: dict[Any, type] = {
 }
 _SUBCLASSES_KEPT = 4096
 _QUALIFIERS = (typing.Final, typing.Required, typing.NotRequired)
+_BOUNDS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length")
 
 
 class Tree:
@@ -118,9 +119,14 @@ class Tree:
         return any(each.cls in _UNKNOWN_TO_MSGSPEC for each in self.walk(into_models=False))
 
     @cached_property
+    def crashes_msgspec(self) -> bool:
+        """Whether the process would end with SIGSEGV once it uses or frees msgspec's decoder for the type."""
+        return any(map(_has_bound_beside_places, self.walk(into_models=False)))
+
+    @cached_property
     def native(self) -> Callable[[Any], Any] | None:
         """The decoder of msgspec, if it can read the values of this type that have no tags."""
-        if self.has_unknown_containers or self.is_misread:
+        if self.has_unknown_containers or self.is_misread or self.crashes_msgspec:
             return None
         try:
             return msgpack_decoder(self.annotation, from_fields).decode
@@ -308,6 +314,16 @@ def check(tree: Tree) -> None:
             _check_in_msgspec(each.annotation)
         elif each.kind is Kind.CHOICE:
             _check_in_msgspec(_without_records(each))
+
+
+def _has_bound_beside_places(tree: Tree) -> bool:
+    """Whether a type combines a tuple of fixed length with a bound. msgspec 0.23 reads one as the other."""
+    alternatives = tree.inner if tree.kind is Kind.CHOICE else [tree]
+    kinds = {each.kind for each in alternatives}
+    if Kind.PLACES not in kinds or Kind.UNTYPED in kinds:
+        return False
+    metadata = [meta for each in alternatives for meta in each.metadata if isinstance(meta, msgspec.Meta)]
+    return any(getattr(meta, name) is not None for meta in metadata for name in _BOUNDS)
 
 
 def _check_in_msgspec(annotation: Any) -> None:
