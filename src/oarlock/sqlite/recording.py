@@ -20,6 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.machine.backends.entries import Effects
+from oarlock.machine.encoding.encoders import encode_msgpack
 from oarlock.sqlite.portability import Portability
 from oarlock.sqlite.spool import Spool
 
@@ -29,7 +30,6 @@ _LONG_CALL_BYTES, _LONG_VALUE_BYTES = 1024, 64
 _MISSES_MAX = 16
 """Each search in vain reads the whole call, so searching ends after this many."""
 _HEADER = struct.Struct(">QI")
-_encode = msgspec.msgpack.encode
 
 Outcome = tuple[int, int, int]
 """A statement's number of changes, the last rowid, and a checksum of the rows that it has returned. For one
@@ -90,7 +90,7 @@ class Recording:
             self.add_text(sql)
         if self._misses_left > 0 and parameters:
             parameters = _mapped(self._referred, parameters)
-        encoded = _encode((self._texts[sql], parameters, outcome, drawn))
+        encoded = encode_msgpack((self._texts[sql], parameters, outcome, drawn))
         self._statements.append(msgspec.Raw(encoded))
         self._size += len(encoded)
         if self._size >= FRAGMENT_BYTES:
@@ -117,7 +117,7 @@ class Recording:
         return Effects(body, spool.size, spool.chunks(spool.size, FRAGMENT_BYTES))
 
     def _end_frame(self, result: bytes) -> bytes:
-        frame = _encode(([*self._texts], self._statements, result, self._has_references))
+        frame = encode_msgpack(([*self._texts], self._statements, result, self._has_references))
         self._texts, self._statements, self._size = {}, [], 0
         return frame
 
@@ -165,4 +165,4 @@ def _mapped(convert: Callable[[Any], Any], parameters: Any) -> Any:
 
 
 def checksum_of_rows(rows: list[Any]) -> int:
-    return crc32(_encode(rows)) if rows else 0
+    return crc32(encode_msgpack(rows)) if rows else 0
