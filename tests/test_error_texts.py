@@ -15,6 +15,7 @@ READERS_OF_TEXTS = {
     "decoders.py": ["msgspec's"],
     "errors.py": ["shortens a quoted timeout, and decides nothing"],
     "lab/site.py": ["edits HTML"],
+    "library/member/sql_requests.py": ["our own, in a logged failure", "the refusal of a leader of 0.11"],
     "machine/backends/entries.py": ["our own, in a logged failure, which has no code"],
     "machine/blocks.py": ["Python's, for an attribute that cannot be assigned"],
     "machine/encoding/type_tree.py": ["msgspec's"],

@@ -24,7 +24,7 @@ _INDEX_SUFFIXES = ("_data", "_idx")
 
 def statements_in(schema: str) -> Iterator[str]:
     """Yield a schema's statements, except for the tables that `.schema` lists but SQLite creates itself."""
-    statements = [*_split(schema)]
+    statements = [*split_script(schema)]
     internal = _INTERNAL_TABLES.union(*map(shadow_tables, statements))
     for each in statements:
         match _definition(each):
@@ -35,7 +35,7 @@ def statements_in(schema: str) -> Iterator[str]:
 
 def has_transaction(schema: str) -> bool:
     """Return whether a schema begins or commits a transaction, as the output of `.dump` does."""
-    first_tokens = (token[0] for each in _split(schema) for token in find_tokens(each)[:1])
+    first_tokens = (token[0] for each in split_script(schema) for token in find_tokens(each)[:1])
     return any(each.lower() in ("begin", "commit") for each in first_tokens)
 
 
@@ -59,7 +59,7 @@ def name_in(token: str) -> str:
     return token.lower()
 
 
-def _split(schema: str) -> Iterator[str]:
+def split_script(schema: str) -> Iterator[str]:
     """Split a script at those semicolons that end a statement."""
     start = 0
     for token in _TOKEN.finditer(schema):

@@ -25,6 +25,7 @@ from oarlock.machine.backends.entries import (
 from oarlock.machine.execution.causes import text_of
 from oarlock.machine.ports import Command, InThread, Steps, TakesLong
 from oarlock.machine.versions import at_version
+from oarlock.sqlite import operator_sql
 from oarlock.sqlite.connection import disk_failure
 from oarlock.sqlite.drafts import Draft
 from oarlock.sqlite.interrupter import Interrupter
@@ -92,6 +93,9 @@ class SqliteLog:
             except BaseException as error:
                 why = f"{type(error).__name__}: {text_of(error)}"
                 raise IncompatibleCode(f"the upgrade {name} has failed: {why}") from error
+
+    def run_script(self, script: str, should_stop: Callable[[], bool]) -> tuple[int, int]:
+        return operator_sql.write(self._store.copy.writer, script, should_stop)
 
     def interrupt(self, *, raises: bool) -> None:
         self._interrupter.interrupt(raises=raises)

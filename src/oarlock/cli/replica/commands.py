@@ -18,6 +18,7 @@ from oarlock.cli.output import table
 from oarlock.cli.replica import backups, changes, dashboard, jobs, values
 from oarlock.cli.replica.client import as_json, client_options, endpoints_of
 from oarlock.cli.replica.cluster import COMMANDS, FILE, timeout_option, with_cluster
+from oarlock.cli.replica.sql import sql_command
 from oarlock.cli.replica.tie_breaker import tie_breaker_command
 from oarlock.errors import CommandFailed, OarlockError, UsageError
 from oarlock.host.escaping import printable_json
@@ -50,10 +51,11 @@ for _each in (*COMMANDS, *values.COMMANDS, *jobs.COMMANDS, *changes.COMMANDS, *b
     replica_command.add_command(_each)
 replica_command.add_command(dashboard.dashboard_command)
 replica_command.add_command(tie_breaker_command)
+replica_command.add_command(sql_command)
 replica_command.sections = {
     "Start a cluster": ("serve", "init", "tie-breaker"),
     "See what is going on": ("status", "dashboard", "list", "jobs", "locks"),
-    "Read and change the data": ("get", "set", "call", "delete", "retry", "unlock", "limit"),
+    "Read and change the data": ("get", "set", "call", "sql", "delete", "retry", "unlock", "limit"),
     "Change and maintain the members": ("add", "remove", "renew", "upgrade", "accept-build"),
     "Back up and restore": ("backup", "restore", "snapshot"),
 }

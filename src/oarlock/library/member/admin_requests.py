@@ -2,7 +2,7 @@
 
 File permissions provide the access control, so no port has to be protected. The member deletes the file
 `REQUEST.ID.order`, executes the request, and writes the outcome to `REQUEST.ID.done`. A request about
-a member ends with a hyphen and that member's ID.
+a member ends with a hyphen and that member's ID. The request `sql` names a file in that way: see `sql_file`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ _SCAN_SECONDS = 0.5
 _POLL_SECONDS = 0.05
 _VALID_SECONDS = 10.0
 """Requests older than this are ignored, because their sender has already timed out."""
-_NAME = re.compile(r"[a-z]+(-[0-9a-f]{1,16})?\.[0-9a-f]{16}\.(order|done)")
+_NAME = re.compile(r"[a-z]+(-[0-9a-f]{1,16})?\.[0-9a-f]{16}\.(order|done|data)")
+_WITH_ARGUMENT = ("remove", "sql")
 _RESPONSE_BYTES_MAX = 1 << 24
 _UNSUPPORTED = "unsupported request"
 """The response of every release to a request that it does not know."""
@@ -100,26 +101,44 @@ def member_requests(access: MemberAccess, timeout: float) -> dict[str, Callable[
 
 async def serve_requests(data_dir: Path, handlers: Mapping[str, Callable[..., Awaitable[object]]]) -> None:
     """Execute the admin requests that appear in a data directory. Runs until cancelled."""
-    while True:
-        await asyncio.sleep(_SCAN_SECONDS)
-        with suppress(OSError):  # the sender times out
-            for path in await in_thread(_collect, data_dir):
-                request, *arguments = path.name.partition(".")[0].split("-")
-                perform = handlers.get(request) if bool(arguments) == (request == "remove") else None
-                try:
-                    response = _UNSUPPORTED if perform is None else await perform(*arguments)
-                except OarlockError as error:
-                    response = str(error)
-                await in_thread(path.with_suffix(".done").write_text, f"{response}\n", "utf-8")
+    beside: set[asyncio.Task[None]] = set()
+    try:
+        while True:
+            await asyncio.sleep(_SCAN_SECONDS)
+            with suppress(OSError):  # the sender times out
+                for path in await in_thread(_collect, data_dir):
+                    if path.name.startswith("sql-"):  # An export must not keep a backup waiting.
+                        beside.add(task := asyncio.create_task(_answer(path, handlers, data_dir)))
+                        task.add_done_callback(beside.discard)
+                    else:
+                        await _answer(path, handlers)
+    finally:
+        for task in beside:
+            task.cancel()
+        await asyncio.gather(*beside, return_exceptions=True)
+
+
+async def _answer(
+    path: Path, handlers: Mapping[str, Callable[..., Awaitable[object]]], *first: object
+) -> None:
+    request, *arguments = path.name.partition(".")[0].split("-")
+    perform = handlers.get(request) if bool(arguments) == (request in _WITH_ARGUMENT) else None
+    with suppress(OSError):  # the sender times out
+        try:
+            response = _UNSUPPORTED if perform is None else await perform(*first, *arguments)
+        except OarlockError as error:
+            response = str(error)
+        await in_thread(path.with_suffix(".done").write_text, f"{response}\n", "utf-8")
 
 
 def _collect(data_dir: Path) -> list[Path]:
-    """Delete and return the pending requests, and delete stale responses."""
+    """Delete and return the pending requests, and delete stale files."""
     found = []
     for path in [data_dir / name for name in os.listdir(data_dir) if _NAME.fullmatch(name)]:
-        fresh = time.time() - path.stat().st_mtime < _VALID_SECONDS
-        if path.suffix == ".order" or not fresh:
-            remove(path)
-        if path.suffix == ".order" and fresh:
-            found.append(path)
+        with suppress(FileNotFoundError):  # Its sender has just deleted it.
+            fresh = time.time() - path.stat().st_mtime < _VALID_SECONDS
+            if path.suffix == ".order" or not fresh:
+                remove(path)
+            if path.suffix == ".order" and fresh:
+                found.append(path)
     return found

@@ -50,6 +50,7 @@ from oarlock.library.member.failure_log import FailureLog
 from oarlock.library.member.monitoring import Listen
 from oarlock.library.member.outdated_state import OutdatedState
 from oarlock.library.member.reachability import Reachability
+from oarlock.library.member.sql_requests import SqlRequests
 from oarlock.library.membership import unseated
 from oarlock.library.methods import Methods
 from oarlock.library.no_state import NEEDS_CLASS, NoState, stop_if_cluster_has_state
@@ -452,9 +453,14 @@ class LocalAccess(MemberAccess):
             "upgrade": partial(self.upgrade, seconds),
             "level": self._level,
             "build": self._build_in_force,
+            "sql": SqlRequests(self._running_frontend).serve,
             "unaccepted": lambda: self._components.builds.first_unaccepted(),
             "accept": lambda: self._components.builds.accept(seconds),
         }
+
+    def _running_frontend(self) -> Frontend:
+        self.running()
+        return self.frontend
 
     async def _build_in_force(self) -> str:
         return self._machine.extensions.tenure.build

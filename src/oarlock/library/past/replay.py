@@ -23,6 +23,7 @@ from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.backends.entries import decode_executed
 from oarlock.machine.built_in.tenure import stamped
 from oarlock.machine.execution.on_leader.executor import as_logged
+from oarlock.machine.execution.on_leader.operator_sql import OPERATOR_SQL
 from oarlock.machine.values.calls import decode_call
 from oarlock.machine.versions import encode_switch
 from oarlock.raft.types import NO_SNAPSHOT
@@ -131,6 +132,8 @@ def _run_with_calls(rerun: Rerun, checked: CheckedMachine, recorded: RecordedChe
         logged = repeater.logged(decode_executed(command.data))
         failed = logged.entry.failed
         if command.index < first or logged.refusal or (failed is not None and failed.is_overdue):
+            return False
+        if repeater.name_of(logged) == OPERATOR_SQL:  # No class has a say in what it does.
             return False
         own = repeater.run(logged.entry)
         difference = own.refusal or repeater.difference(own, logged)

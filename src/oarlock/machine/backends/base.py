@@ -65,6 +65,13 @@ class StatementLog(Protocol):
     def record_upgrades(self, upgrades: Upgrades, should_stop: Callable[[], bool]) -> Effects:
         """Record upgrades as one transaction, and undo them. Raises `IncompatibleCode` if one fails."""
 
+    def run_script(self, script: str, should_stop: Callable[[], bool]) -> tuple[int, int]:
+        """Inside `Draft.run`, run an operator's statements. Raises `UsageError`.
+
+        Returns:
+            How many rows they have changed directly, and how many indirectly, as through triggers.
+        """
+
     def interrupt(self, *, raises: bool) -> None:
         """From another thread, fail the running statement of a command or an upgrade that should stop.
 

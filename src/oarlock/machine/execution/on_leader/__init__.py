@@ -9,5 +9,5 @@
 
 Raft's log matching then guarantees that every member runs the statements on the state from which they came.
 
-Reading order: `executor`, `applying` (with the class `OnLeader`) and `signatures`.
+Reading order: `executor`, `applying` (with the class `OnLeader`), `signatures` and `operator_sql`.
 """
