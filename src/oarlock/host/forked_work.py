@@ -201,10 +201,7 @@ def _fork(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool, nicene
             warnings.simplefilter("ignore", DeprecationWarning)
             if not (pid := posix.fork()):
                 try:
-                    if (
-                        libc.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)) == 0
-                        and os.getppid() == parent
-                    ):
+                    if end_with_parent(parent):
                         _be_child(work, pipe, confined, niceness, libc)
                 finally:
                     os._exit(1)
@@ -215,13 +212,26 @@ def _fork(work: Callable[[], Iterable[bytes]], pipe: int, confined: bool, nicene
             gc.enable()
 
 
+def end_with_parent(parent: int) -> bool:
+    """Have this child killed when its parent ends. Return False if that fails, or comes too late."""
+    import ctypes
+
+    is_tied = ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)) == 0
+    return is_tied and os.getppid() == parent
+
+
+def offer_to_oom_killer() -> None:
+    """If memory runs out, the kernel is to kill this child rather than the member."""
+    with suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000")
+
+
 def _be_child(
     work: Callable[[], Iterable[bytes]], pipe: int, confined: bool, niceness: int, libc: Any
 ) -> NoReturn:
     posix = _posix()
     pipe = _close_all_but(pipe)
-    with suppress(OSError):  # If memory runs out, the kernel is to kill the child rather than the member.
-        Path("/proc/self/oom_score_adj").write_text("1000")
+    offer_to_oom_killer()
     with suppress(OSError):
         os.nice(niceness)
     gc.freeze()

@@ -39,7 +39,7 @@ class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Limits on the requests of one member. Above those on pending requests, requests fail with `Busy`.
 
     Raises:
-        UsageError: `command_timeout` is not positive.
+        UsageError: `command_timeout` is not positive, or `readers_max` is negative.
     """
 
     proposals_max: int = 20_000
@@ -63,10 +63,17 @@ class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):
 
     If it cannot be interrupted, its member stops. Upgrades have no limit.
     """
+    readers_max: int = 4
+    """Number of processes in which a shared member runs heavy queries on SQLite. With 0, it runs them itself.
+
+    It starts at most one more than it has cores.
+    """
 
     def __post_init__(self) -> None:
         if not self.command_timeout > 0:
             raise UsageError(f"limits: command_timeout must be positive, not {self.command_timeout}")
+        if self.readers_max < 0:
+            raise UsageError(f"limits: readers_max must not be negative, not {self.readers_max}")
 
 
 class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):

@@ -59,8 +59,8 @@ class ModelCheck:
         self._statements.add(compiled)
 
     def _is_upgraded(self) -> bool:
-        version, copy = current_version.get(), self._store.copy
-        is_migrating = copy.is_writing and copy.writer.is_migrating
+        version, copy = current_version.get(), self._store.existing
+        is_migrating = copy is not None and copy.is_writing and copy.writer.is_migrating
         return not is_migrating and (version is None or version.number == self._version)
 
     def _compare(self, table: Table, dialect: Dialect) -> None:

@@ -90,6 +90,8 @@ class SqliteBackend(Backend):
         self.engine = f"SQLite {sqlite3.sqlite_version}"
         self._is_busy = False
         """Whether the database is ahead of the applied index, so that it must not be captured."""
+        self.on_long_step: Callable[[], None] = lambda: None
+        """Is called before the database gets ahead of the applied index for longer than one callback."""
         self._has_migrated = False
         self.statement_log: SqliteLog = SqliteLog(store)
         self.keeper: SqliteKeeper = SqliteKeeper(store, self.engine)
@@ -159,6 +161,7 @@ class SqliteBackend(Backend):
     def _steps(self, dispatch: Dispatch, commands: Sequence[Command], applied_index: int) -> Steps:
         results: list[Any] = []
         self._is_busy = True
+        self.on_long_step()
         for place, command in enumerate(commands):
             if _takes_long(command):
                 with self.store.copy.batch():

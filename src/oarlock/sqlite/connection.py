@@ -75,16 +75,23 @@ scanner has it open, and the next connection would then roll the transaction bac
 """
 
 
-def connect(path: Path) -> sqlite3.Connection:
+def connect(path: Path, *, is_outside: bool = False) -> sqlite3.Connection:
     """Open a database that SQLite never syncs, with the same settings on every build of SQLite.
 
     Raises `FileHeld` if another program prevents writes. It cannot while a connection has the files open.
+
+    Args:
+        is_outside: Whether the database belongs to another process, so that it is never created or changed.
     """
     # On Windows, SQLite would silently open a held file read-only. It opens the WAL's files at its first
     # read, which the pragmas cause. If it has to create a file, nobody can get there before it.
     with kept_writable(path, Path(f"{path}-wal"), Path(f"{path}-shm")):
         connection = sqlite3.connect(
-            path, isolation_level=None, check_same_thread=False, cached_statements=CACHED_STATEMENTS
+            f"{path.as_uri()}?mode=ro" if is_outside else path,
+            isolation_level=None,
+            check_same_thread=False,
+            cached_statements=CACHED_STATEMENTS,
+            uri=is_outside,
         )
         try:
             _configure(connection)
@@ -144,7 +151,7 @@ class Connection:
         written: The tables that the running command has written.
     """
 
-    def __init__(self, path: Path, *, writes: bool) -> None:
+    def __init__(self, path: Path, *, writes: bool, is_outside: bool = False) -> None:
         self._path, self._writes = path, writes
         self.failure: DiskFailure | None = None
         self.has_seen_corruption = False
@@ -157,7 +164,7 @@ class Connection:
         self._rules = Rules(self.written if writes else None)
         self._should_stop: Callable[[], bool] | None = None
         self._is_interrupted = False
-        self.raw = connect(path)
+        self.raw = connect(path, is_outside=is_outside)
         self._own_cursor = self.raw.cursor()
         self.raw.set_authorizer(self._rules.authorize)
         self.run(f"pragma cache_size = -{_CACHE_KIB}")

@@ -78,6 +78,11 @@ class Space:
             self._writer.run(f"pragma main.secure_delete = {'fast' if is_scarce else 'on'}")
             self._is_scarce, self._look_at = is_scarce, 0.0
 
+    def is_wal_oversized(self) -> bool:
+        with suppress(OSError):
+            return self._wal.stat().st_size > (_FREE_BYTES_MIN if self._is_scarce else WAL_BYTES)
+        return False
+
     def is_wal_long(self) -> bool:
         with suppress(OSError):
             return self._wal.stat().st_size > min(_LONG_WAL_BYTES, self._room())

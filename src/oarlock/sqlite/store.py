@@ -31,6 +31,10 @@ _OLDEST_SQLITE = (3, 37)
 """The first release with `pragma table_list`."""
 
 
+class NeedsMember(BaseException):
+    """Ends a query that only the member can run. It is no `Exception`, so that the query lets it pass."""
+
+
 class Store:
     """Holds the current working copy. Its methods can raise `DiskFailure`.
 
@@ -38,6 +42,7 @@ class Store:
         existing: The working copy, if it has been created.
         pinned: The connections of slow queries, by their thread.
         is_on_member: Whether a replica has started with it, so that only its methods may use it.
+        is_outside: Whether the database is that of another process: see `OutsideView`.
         is_used: Whether a command, an upgrade or a snapshot may have changed the initial state.
         is_provisional: Whether the initial rows have times or random values, which the leader's will replace.
         reverses_rows: Whether commands get rows in the opposite order where SQL promises none.
@@ -48,7 +53,7 @@ class Store:
         self.existing: WorkingCopy | None = None
         self.pinned: dict[int, Connection] = {}
         self.is_used = self.reverses_rows = self._is_closed = self._has_member = self.is_provisional = False
-        self.is_on_member = False
+        self.is_on_member = self.is_outside = False
         self.directory: Path | None = None
 
     @property
@@ -72,16 +77,21 @@ class Store:
         """Return where a statement runs. Raises `UsageError` outside a member's methods."""
         if (pinned := self.pinned_here()) is not None:
             return pinned
+        if self.is_outside:
+            raise self._outside_methods()
         copy = self.copy
         if self.is_on_member and not (copy.is_writing or copy.is_reading or copy.runs_command_of_0_7):
             if examine(sql).may_write:
                 copy.refused_thread = threading.current_thread().name
-            raise UsageError(
-                f"this thread runs no command, query or upgrade of {self.label}, so it cannot use the "
-                "database, where it would miss the changes of other calls. Let the method itself read the "
-                "rows, and pass them to its threads. Outside the methods, use the replica's `query` or `peek`"
-            )
+            raise self._outside_methods()
         return copy
+
+    def _outside_methods(self) -> UsageError:
+        return UsageError(
+            f"this thread runs no command, query or upgrade of {self.label}, so it cannot use the "
+            "database, where it would miss the changes of other calls. Let the method itself read the "
+            "rows, and pass them to its threads. Outside the methods, use the replica's `query` or `peek`"
+        )
 
     @property
     def is_running_here(self) -> bool:
@@ -156,6 +166,8 @@ class Store:
         return source
 
     def _create(self, fill: Callable[[Path], None], existing: Path | None = None) -> WorkingCopy:
+        if self.is_outside:
+            raise NeedsMember("the query needs a database of its own")
         if self._is_closed:
             raise Stopped(f"the database of this {self.label} was closed with its replica")
         if sqlite3.sqlite_version_info < _OLDEST_SQLITE:

@@ -8,13 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from inspect import unwrap
-from types import CodeType, TracebackType
+from traceback import format_tb
+from types import TracebackType
+
+import msgspec
 
 from oarlock.errors import CommandFailed
 from oarlock.host.escaping import one_line
@@ -36,58 +40,48 @@ _NOT_UNDONE = (
     "changes the state, and refuse bad input with `raise`"
 )
 
-_Place = tuple[str, CodeType, int]
+BUG_REPORT = "_oarlock_bug"
+"""The attribute with the `BugReport`, or None, of an exception that another process has raised."""
+
+_Place = tuple[str, bytes, int]
 """A method's name, and a line of the program. So the program's size bounds the number of places."""
 
 
-class FailureLog:
-    """Logs the unexpected exceptions of the methods that one member runs, in any thread.
+class BugReport(msgspec.Struct, frozen=True):
+    """A query's unexpected exception, on its way from a reader to the member's log."""
 
-    Listeners get a `Gap` for each such command that was not undone.
+    place: _Place
+    text: str
+    frames: str
 
-    Args:
-        replayed: Returns the index up to which the member has applied the commands before, and logged them.
-    """
 
-    def __init__(self, machine: MachineAdapter, replayed: Callable[[], int]) -> None:
-        self._machine = machine
+class BugFinder:
+    """Finds the line at which an exception has struck unexpectedly."""
+
+    def __init__(self, machine: MachineAdapter) -> None:
         self._is_of_program = machine.causes.is_of_program
-        self._replayed = replayed
-        self._loop = asyncio.get_running_loop()
-        self._context = copy_context()
-        self._quiet_until: dict[_Place, float] = {}
-        self._omitted: Counter[_Place] = Counter()
         self._queries = {
             getattr(unwrap(query), "__code__", None): query.__name__
             for each in (machine.backend.machine, *machine.parts)
             for query in queries_of(type(each))
         }
 
-    def attach(self) -> None:
-        """Begin to receive the failures of the state machine."""
-        machine = self._machine
-        machine.on_failure, machine.on_undone = self.note, self._note_undone
-        machine.on_failed_query = self._note_query
+    def place_in_command(self, name: str, error: BaseException) -> _Place | None:
+        return None if (line := self._unexpected_line(error)) is None else _place_of(name, line)
 
-    def note(self, name: str, index: int, error: BaseException) -> None:
-        """Report an exception that a command has just raised, unless it is a refusal."""
+    def place_in_query(self, error: BaseException) -> _Place | None:
         if (line := self._unexpected_line(error)) is None:
-            return
-        if (recent := self._machine.recent) is not None:
-            why = f"the command {name} failed with {type(error).__name__}, and may have changed the state"
-            recent.add(CommandRecord.of_failure(self._machine.extensions.epoch.number + index, why))
-        if index > self._replayed():
-            self._log_or_count(name, error, line, f"command {name} at index {index}", _NOT_UNDONE)
+            return None
+        codes = (each.tb_frame.f_code for each in _frames(error))
+        name = next(filter(None, map(self._queries.get, codes)), line.tb_frame.f_code.co_qualname)
+        return _place_of(name, line)
 
-    def _note_undone(self, name: str, error: BaseException) -> None:
-        if (line := self._unexpected_line(error)) is not None:
-            self._log_or_count(name, error, line, f"command {name}", ". It was undone")
-
-    def _note_query(self, error: BaseException) -> None:
-        if (line := self._unexpected_line(error)) is not None:
-            codes = (each.tb_frame.f_code for each in _frames(error))
-            name = next(filter(None, map(self._queries.get, codes)), line.tb_frame.f_code.co_qualname)
-            self._log_or_count(name, error, line, f"query {name}", "")
+    def report_of_query(self, error: BaseException) -> BugReport | None:
+        if (place := self.place_in_query(error)) is None:
+            return None
+        shown = _shown(error)
+        frames = "".join(format_tb(shown.__traceback__)).encode(errors="backslashreplace").decode()
+        return BugReport(place, str(shown), frames.rstrip())
 
     def _unexpected_line(self, error: BaseException) -> TracebackType | None:
         """Return the program's last line in an exception's traceback, unless it has meant to raise it."""
@@ -100,23 +94,80 @@ class FailureLog:
         is_refusal = own[-1] is frames[-1] and is_at_raise(own[-1])
         return None if is_refusal and not isinstance(error, AssertionError | NotImplementedError) else own[-1]
 
-    def _log_or_count(
-        self, name: str, error: BaseException, line: TracebackType, call: str, then: str
-    ) -> None:
+
+class FailureLog:
+    """Logs the unexpected exceptions of the methods that one member runs, in any thread.
+
+    Listeners get a `Gap` for each such command that was not undone.
+
+    Args:
+        replayed: Returns the index up to which the member has applied the commands before, and logged them.
+    """
+
+    def __init__(self, machine: MachineAdapter, replayed: Callable[[], int]) -> None:
+        self._machine, self._bugs = machine, BugFinder(machine)
+        self._replayed = replayed
+        self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
+        self._quiet_until: dict[_Place, float] = {}
+        self._omitted: Counter[_Place] = Counter()
+
+    def attach(self) -> None:
+        """Begin to receive the failures of the state machine."""
+        machine = self._machine
+        machine.on_failure, machine.on_undone = self.note, self._note_undone
+        machine.on_failed_query = self._note_query
+
+    def note(self, name: str, index: int, error: BaseException) -> None:
+        """Report an exception that a command has just raised, unless it is a refusal."""
+        if (place := self._bugs.place_in_command(name, error)) is None:
+            return
+        if (recent := self._machine.recent) is not None:
+            why = f"the command {name} failed with {type(error).__name__}, and may have changed the state"
+            recent.add(CommandRecord.of_failure(self._machine.extensions.epoch.number + index, why))
+        if index > self._replayed():
+            self._log_or_count(place, partial(_shown, error), f"command {name} at index {index}", _NOT_UNDONE)
+
+    def _note_undone(self, name: str, error: BaseException) -> None:
+        if (place := self._bugs.place_in_command(name, error)) is not None:
+            self._log_or_count(place, partial(_shown, error), f"command {name}", ". It was undone")
+
+    def _note_query(self, error: BaseException) -> None:
+        if (report := vars(error).get(BUG_REPORT)) is not None:
+            self._log_or_count(
+                report.place, partial(_shown_from_reader, report), f"query {report.place[0]}", ""
+            )
+        elif (place := self._bugs.place_in_query(error)) is not None:
+            self._log_or_count(place, partial(_shown, error), f"query {place[0]}", "")
+
+    def _log_or_count(self, place: _Place, shown: Callable[[], CommandFailed], call: str, then: str) -> None:
         """Log that a call has failed, and what follows from that, unless this was logged a moment ago."""
-        place, now = (name, line.tb_frame.f_code, line.tb_lineno), self._loop.time()
+        now = self._loop.time()
         if now < self._quiet_until.get(place, now):
             self._omitted[place] += 1
             return
         self._quiet_until[place] = now + QUIET_SECONDS
-        # A handler would print the messages of the exception and of its causes with their line breaks.
-        text = one_line(f"{type(error).__name__}: {text_of(error)}"[:_TEXT_MAX])
-        first = next(each for each in _frames(error) if not is_known_library(_module_of(each)))
-        shown = CommandFailed(text).with_traceback(first)
         # The program's handlers and filters must not run in the middle of a batch, in the commands' context.
-        write = partial(_write, call, shown, self._omitted.pop(place, 0), then)
+        write = partial(_write, call, shown(), self._omitted.pop(place, 0), then)
         with suppress(RuntimeError):  # The event loop has been closed.
             self._loop.call_soon_threadsafe(write, context=self._context)
+
+
+def _place_of(name: str, line: TracebackType) -> _Place:
+    return name, os.fsencode(line.tb_frame.f_code.co_filename), line.tb_lineno
+
+
+def _shown(error: BaseException) -> CommandFailed:
+    # A handler would print the messages of the exception and of its causes with their line breaks.
+    text = one_line(f"{type(error).__name__}: {text_of(error)}"[:_TEXT_MAX])
+    first = next(each for each in _frames(error) if not is_known_library(_module_of(each)))
+    return CommandFailed(text).with_traceback(first)
+
+
+def _shown_from_reader(report: BugReport) -> CommandFailed:
+    error = CommandFailed(report.text)
+    error.add_note(f"Traceback in a reader process (most recent call last):\n{report.frames}")
+    return error
 
 
 def _write(call: str, error: CommandFailed, omitted: int, then: str) -> None:

@@ -43,6 +43,7 @@ from oarlock.library.remote.messages import (
     frame,
 )
 from oarlock.library.serving.frontend import Frontend
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.tracebacks import drop_tracebacks
 from oarlock.wire.framing import FRAME_BYTES_MAX, Frame, FrameReader
 
@@ -58,6 +59,8 @@ _PIECE_BYTES = 4 << 20
 """A larger response is written in pieces, because copying and encrypting it blocks the event loop."""
 _FAREWELL_SECONDS = 1.0
 """How long a rejected client may take to read the reason."""
+RELAYED = "_oarlock_failure"
+"""The attribute with the `Failure` from which an exception was rebuilt, if a client has to get just that."""
 
 _requests: msgspec.msgpack.Decoder[Request | Cancel] = msgpack_decoder(Request | Cancel)  # type: ignore[arg-type]
 
@@ -386,11 +389,7 @@ class Connection(asyncio.Protocol):
             await self._send_failure(pending, self._failure_of(error), error)
 
     def _failure_of(self, error: BaseException) -> Failure:
-        failure = Failure.of(error)
-        if type(error) is not Busy:  # Under overload, a refusal has to be cheap.
-            failure = failure.with_notes(error, self._reads.machine.causes.frames_note(error))
-        drop_tracebacks(error)  # They hold the request and its result, while the client may not be reading.
-        return failure
+        return failure_of(error, self._reads.machine)
 
     def _send_result(self, pending: Pending, outcome: bytes | Result) -> None:
         result = outcome if isinstance(outcome, Result) else Result(outcome, self._reads.index)
@@ -449,6 +448,17 @@ class Connection(asyncio.Protocol):
     async def drain(self) -> None:
         while not self.writable.is_set():
             await self.writable.wait()
+
+
+def failure_of(error: BaseException, machine: MachineAdapter) -> Failure:
+    """Describe an exception for a client, and drop its tracebacks."""
+    failure: Failure | None = vars(error).get(RELAYED)
+    if failure is None:
+        failure = Failure.of(error)
+        if type(error) is not Busy:  # Under overload, a refusal has to be cheap.
+            failure = failure.with_notes(error, machine.causes.frames_note(error))
+    drop_tracebacks(error)  # They hold the request and its result, while the client may not be reading.
+    return failure
 
 
 async def _returning(outcome: bytes | Result) -> bytes | Result:

@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator
 from functools import partial
+from typing import Protocol, cast
 
 from oarlock.errors import RequestTimeout, UsageError
 from oarlock.host.garbage import note_processed
@@ -17,14 +18,33 @@ from oarlock.machine.backends.base import QueryInterrupted
 from oarlock.machine.blocks import async_block
 
 
+class Readers(Protocol):
+    """Runs heavy queries in other processes."""
+
+    def timed(self, query: PreparedQuery, /) -> PreparedQuery:
+        """Return a query whose runs in the member count towards the cost of its method."""
+
+    def is_heavy(self, name: str) -> bool:
+        """Whether `result_of` should get the next call of a method."""
+
+    async def result_of(
+        self, name: str, call: bytes, timeout: float, writable: asyncio.Event, with_age: bool
+    ) -> Result | None:
+        """Validate and run a query after `Reads.barrier`. Return None if the member has to do that."""
+
+
 class Queries:
     """Returns the encoded results of queries on one member: see `oarlock.library.results`.
 
     Callers of long results take turns, so that the member holds only one unfinished result.
+
+    Attributes:
+        readers: Those of a shared member on SQLite.
     """
 
     def __init__(self, reads: Reads) -> None:
         self._reads = reads
+        self.readers: Readers | None = None
         self._clock = asyncio.get_running_loop().time
         self._turn = asyncio.Lock()
         self._queued: dict[bytes, int] = {}
@@ -126,6 +146,13 @@ class Queries:
                     await self._turn.acquire()
         except TimeoutError:
             raise RequestTimeout(timeout, False, "the member is busy with other large results") from None
+
+
+def whole_result(query: PreparedQuery) -> bytes:
+    """Run a query where no event loop waits for it. Raises `UsageError` if its result is too large."""
+    if isinstance(draft := query.run(in_slices=False), TooLarge):
+        raise _refusal(query)
+    return cast(bytes, draft)
 
 
 def _is_set(writable: asyncio.Event | None) -> bool:

@@ -48,6 +48,7 @@ from oarlock.library.remote.messages import (
 from oarlock.library.serving.call_meter import name_in
 from oarlock.library.serving.connection import Acceptor, Connection, Pending
 from oarlock.library.serving.frontend import Frontend
+from oarlock.library.serving.queries import Readers
 from oarlock.library.serving.replies import AwaitedReply, Ticket
 from oarlock.library.serving.routing import Routing
 from oarlock.machine.built_in.sessions import OPEN
@@ -188,11 +189,13 @@ class Service(Acceptor):
     # ---- Queries
 
     def _start_query(self, pending: Pending, request: Query, timeout: float) -> None:
-        connection = pending.connection
+        connection, readers, name = pending.connection, self._queries.readers, name_in(request.call)
         if self.forwards:
-            pending.method, pending.began = name_in(request.call), self._meter_clock()
+            pending.method, pending.began = name, self._meter_clock()
         if (router := self._router) is not None and not router.is_local:
             return pending.finish_with(partial(self._route_query, router, connection, request, timeout))
+        if readers is not None and readers.is_heavy(name):
+            return pending.finish_with(partial(self._read_heavy, readers, name, connection, request, timeout))
         read = self._prepare_read(connection, request, timeout)
         # A query must not change the context variables of the runtime, which applies the commands.
         on_ready = partial(copy_context().run, partial(self._after_barrier, pending, read))
@@ -201,12 +204,36 @@ class Service(Acceptor):
 
     def _prepare_read(self, connection: Connection, request: Query, timeout: float) -> _Read:
         query = self._reads.methods.prepare_query(request.call, FRAME_BYTES_MAX)
+        if (readers := self._queries.readers) is not None and not query.prefix:
+            query = readers.timed(query)
         if request.may_block:
             query = self._reads.off_the_loop(query)
-        is_current = self._machine.applied_index >= request.after
-        max_staleness = request.max_staleness if request.max_staleness > 0 and is_current else 0.0
-        deadline = self._loop.time() + timeout
+        deadline, max_staleness = self._loop.time() + timeout, self._staleness_for(request)
         return _Read(connection, request, query, timeout, deadline, max_staleness, request.max_staleness != 0)
+
+    def _staleness_for(self, request: Query) -> float:
+        is_current = self._machine.applied_index >= request.after
+        return request.max_staleness if request.max_staleness > 0 and is_current else 0.0
+
+    async def _read_heavy(
+        self, readers: Readers, name: str, connection: Connection, request: Query, timeout: float
+    ) -> Result:
+        """Let a reader run a query. If anything is unusual, start over in the member."""
+        deadline, with_age = self._loop.time() + timeout, request.max_staleness != 0
+        try:
+            await self._reads.barrier(timeout, self._staleness_for(request))
+            is_ready = self._machine.applied_index >= request.after
+        except Busy, Stopped:
+            is_ready = False
+        if is_ready:
+            left = self._time_until(deadline)
+            if result := await readers.result_of(name, request.call, left, connection.writable, with_age):
+                return result
+        if (router := self._router) is not None:
+            return await self._route_query(router, connection, request, self._time_until(deadline))
+        return await self._read_after_barrier(
+            self._prepare_read(connection, request, self._time_until(deadline))
+        )
 
     async def _route_query(
         self, router: Routing, connection: Connection, request: Query, timeout: float
@@ -228,12 +255,12 @@ class Service(Acceptor):
         """Finish a query in a task. With builds, it starts over there, so that it follows a switch."""
         if (router := self._router) is None:
             return pending.finish_with(partial(rest, read))
-        left = self._time_left(read)
+        left = self._time_until(read.deadline)
         pending.finish_with(partial(self._route_query, router, read.connection, read.request, left))
 
-    def _time_left(self, read: _Read) -> float:
+    def _time_until(self, deadline: float) -> float:
         """A client leaves a member that does not report the timeout of a slow query in time."""
-        return max(round(read.deadline - self._loop.time(), 2), 0.001)
+        return max(round(deadline - self._loop.time(), 2), 0.001)
 
     def _after_barrier(self, pending: Pending, read: _Read, error: BaseException | None) -> None:
         if pending.is_abandoned():
@@ -249,10 +276,13 @@ class Service(Acceptor):
                 result = self._queries.result_now(read.query, read.max_staleness, read.with_age)
             except (Exception, asyncio.CancelledError) as raised:  # None of a query's may reach the runtime.
                 return read.connection.fail(pending, raised)
-        if result is None:
-            self._continue_read(pending, read, self._read)
-        else:
-            read.connection.respond(pending, result)
+        if result is not None:
+            return read.connection.respond(pending, result)
+        readers, name = self._queries.readers, read.query.prefix + read.query.name
+        if readers is None or not readers.is_heavy(name):
+            return self._continue_read(pending, read, self._read)
+        left = self._time_until(read.deadline)  # It has been interrupted just now.
+        pending.finish_with(partial(self._read_heavy, readers, name, read.connection, read.request, left))
 
     async def _read_after_barrier(self, read: _Read) -> Result:
         await self._reads.barrier(read.timeout, read.max_staleness)
@@ -262,7 +292,11 @@ class Service(Acceptor):
         self._check_includes(read.connection, read.request.after)
         await read.connection.drain()  # Results must not pile up for a client that does not read.
         return await self._queries.result_of(
-            read.query, self._time_left(read), read.max_staleness, read.connection.writable, read.with_age
+            read.query,
+            self._time_until(read.deadline),
+            read.max_staleness,
+            read.connection.writable,
+            read.with_age,
         )
 
     # ---- Other requests

@@ -162,4 +162,8 @@ async def _within(timeout: float) -> AsyncIterator[None]:
     except TimeoutError:
         if not limit.expired():  # The query itself has raised it.
             raise
-        raise RequestTimeout(max(round(timeout, 2), 0.0), False, _TOO_SLOW) from None
+        raise too_slow(timeout) from None
+
+
+def too_slow(timeout: float) -> RequestTimeout:
+    return RequestTimeout(max(round(timeout, 2), 0.0), False, _TOO_SLOW)

@@ -6,5 +6,5 @@ protocol of `oarlock.library.remote`, over a Unix socket that only their user ca
 
 Reading order: `access` (what a `Replica` uses in a worker), `loop_channel` (reads on the worker's own loop),
 `rendezvous` (finds or starts the member's process), `process` and `service` (run the member and serve the
-workers), and `messages` (the handshake).
+workers), `messages` (the handshake), and `readers` (the member's processes for heavy queries on SQLite).
 """

@@ -28,6 +28,7 @@ from oarlock.library.member.tie_breaker import pass_leadership_on
 from oarlock.library.remote.failures import Failure
 from oarlock.library.remote.messages import frame
 from oarlock.library.shared.messages import Start, decode_start
+from oarlock.library.shared.readers.pool import ReaderPool
 from oarlock.library.shared.rendezvous import remove_socket
 from oarlock.library.shared.service import SharedService
 from oarlock.library.shared.waiting_room import WaitingRoom
@@ -66,18 +67,24 @@ def main() -> None:
     if has_default_switch_interval():  # The program is imported later, so its own choice wins, too.
         sys.setswitchinterval(SHORT_SWITCH_INTERVAL)
     gc.set_threshold(_YOUNG_OBJECTS)  # The program can change this too.
+    readers, readers_max = None, start.greeting.settings.limits.readers_max
     try:
-        machine: MachineAdapter | UsageError = _build(start)
+        machine: MachineAdapter | UsageError
+        machine = _build(start)
+        logging.basicConfig()  # no effect if the program has configured logging
+        if readers_max and ReaderPool.suits(machine):
+            readers = ReaderPool(machine, readers_max, {0, 1, 2, lock, listener})
     except UsageError as error:
         machine = error
-    logging.basicConfig()  # no effect if the program has configured logging
     with socket.socket(fileno=listener) as listening:
         try:
             with fastest_runner() as runner:
                 # `has_application_threads` knows Oarlock's threads by their names, and uvloop gives none.
                 runner.get_loop().set_default_executor(ThreadPoolExecutor(thread_name_prefix="oarlock"))
-                runner.run(_run(machine, start, directory, listening))
+                runner.run(_run(machine, start, directory, listening, readers))
         finally:
+            if readers is not None:
+                readers.close()
             remove_socket(directory)
 
 
@@ -111,7 +118,11 @@ def _build(start: Start) -> MachineAdapter:
 
 
 async def _run(
-    machine: MachineAdapter | UsageError, start: Start, directory: Path, listener: socket.socket
+    machine: MachineAdapter | UsageError,
+    start: Start,
+    directory: Path,
+    listener: socket.socket,
+    readers: ReaderPool | None,
 ) -> None:
     room = WaitingRoom(start, listener)
     try:
@@ -137,6 +148,10 @@ async def _run(
         return
     # A worker that is waiting gets accepted before this task runs.
     runtime = access.started()
+    if readers is not None:
+        readers.attach(access.frontend.reads)
+        access.frontend.waits.queries.readers = readers
+        runtime.spawn(readers.run())
     runtime.spawn(pass_leadership_on(runtime, "this member without a worker", lambda: access.has_worker))
     if not await room.wait_for_retry():
         await _close(access)
