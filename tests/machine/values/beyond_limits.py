@@ -33,7 +33,7 @@ class Book:
 
 
 class Model(pydantic.BaseModel):
-    pages: list[str]
+    pages: list[bytes]
 
 
 class Shop(oarlock.StateMachine):
@@ -141,7 +141,7 @@ CASES: dict[str, tuple[Callable[[Callers], Awaitable[Any]], str]] = {
     "command": (lambda to: to.member.submit(Shop.texts, [TEXT] * 20), LOCAL),
     "command with texts": (lambda to: to.member.submit(Shop.texts, [TEXT] * 640), LOCAL),
     "command with a record": (lambda to: to.member.submit(Shop.record, Book([TEXT] * 640)), LOCAL),
-    "command with a model": (lambda to: to.member.submit(Shop.model, Model(pages=[TEXT] * 640)), LOCAL),
+    "command with a model": (lambda to: to.member.submit(Shop.model, Model(pages=[bytes(MIB)] * 640)), LOCAL),
     "command with a deque": (lambda to: to.member.submit(Shop.line, deque([TEXT] * 640)), LOCAL),
     "command without types": (lambda to: to.member.submit(Shop.anything, [[TEXT] * 640] * 640), LOCAL),
     "nesting": (lambda to: to.member.submit(Shop.anything, nested(2000)), "200 levels"),

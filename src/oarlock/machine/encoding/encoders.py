@@ -28,4 +28,10 @@ def guarded(encoder: msgpack.Encoder | json.Encoder) -> Callable[[Any], bytes]:
     return encode
 
 
+def raise_if_out_of_memory(error: BaseException) -> None:
+    """Raise `MemoryError` for the panic with which Pydantic's core reports that it has got no object."""
+    if type(error).__name__ == "PanicException" and "pointer is null" in str(error):
+        raise MemoryError from error
+
+
 encode_msgpack, encode_json = guarded(msgpack.Encoder()), guarded(json.Encoder())

@@ -12,7 +12,7 @@ from decimal import Decimal
 from typing import Any, Literal, cast
 from uuid import UUID
 
-from oarlock.machine.encoding.encoders import encode_json
+from oarlock.machine.encoding.encoders import encode_json, raise_if_out_of_memory
 from oarlock.machine.encoding.pydantic_models import overrides
 from oarlock.machine.encoding.records import Record, Style
 from oarlock.machine.encoding.type_tree import Kind, Tree, tree_of
@@ -63,7 +63,11 @@ def model_type(model: Any) -> Tree:
 
 def dump_exact(model: Any) -> Any:
     """Like `fields_of`, for an exact model. Its class does not override the methods that this skips."""
-    return model.__pydantic_serializer__.to_python(model, mode="json", by_alias=False, round_trip=True)
+    try:
+        return model.__pydantic_serializer__.to_python(model, mode="json", by_alias=False, round_trip=True)
+    except BaseException as error:
+        raise_if_out_of_memory(error)
+        raise
 
 
 def load_exact(cls: Any, fields: Any) -> Any:

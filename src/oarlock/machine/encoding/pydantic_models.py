@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from oarlock.machine.encoding.encoders import encode_json, guarded
+from oarlock.machine.encoding.encoders import encode_json, guarded, raise_if_out_of_memory
 from oarlock.machine.encoding.model_fields import metadata_of
 from oarlock.machine.encoding.non_finite import is_spelling, spelled
 from oarlock.machine.encoding.table_models import (
@@ -91,6 +91,9 @@ def fields_of(value: Any) -> Any:
             f"{type(value).__name__} has bytes that are not UTF-8: set ser_json_bytes and val_json_bytes to "
             '"base64" in its model_config'
         ) from error
+    except BaseException as error:
+        raise_if_out_of_memory(error)
+        raise
     return spelled(fields) if is_spelling() else fields
 
 

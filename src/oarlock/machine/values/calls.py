@@ -178,6 +178,11 @@ class MethodSignature(metaclass=Slotted):
         ]
         return any(each.has_untyped or each.is_recursive for each in trees)
 
+    @cached_property
+    def _may_shrink(self) -> bool:
+        """Whether the application's code may have a part in encoding an argument."""
+        return not all(each.exactness.covers_type for each in self._gates)
+
     @property
     def is_outdated(self) -> bool:
         """Whether a subclass has been loaded or replaced since the types were described."""
@@ -281,7 +286,7 @@ class MethodSignature(metaclass=Slotted):
                     if not self._may_be_deep and (small := gate.pass_exact(value, bytes_max=bytes_max)):
                         passed.append(small)
                         continue
-                    check_arguments(self.qualname, args, bytes_max, self._may_be_deep)
+                    check_arguments(self.qualname, args, bytes_max, self._may_be_deep, self._may_shrink)
                     bytes_max = 0  # That check has measured all arguments.
                 passed.append(gate.pass_(value))
         except Rejected as error:

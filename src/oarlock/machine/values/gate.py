@@ -112,6 +112,8 @@ class Gate:
         # A snapshot refuses a model that only its details would restore, such as one with a `SecretStr`.
         has_models = any(each.is_model for each in self.codec.tree.records)
         self._is_trusted = boundary is Boundary.RESULT or (boundary is Boundary.ITEM and not has_models)
+        self._copies_bytes = has_models and any(each.cls is bytes for each in self.codec.tree.walk())
+        """Whether Pydantic copies each occurrence of a long value before a limit could stop the encoder."""
         self.exactness = Exactness(self.codec.tree)
         # compat-data: 0.11. A battery has to store what it stored then, which the comparison might change.
         self._is_exempt = exemption_test(self.codec.tree, trusts_unions=boundary is Boundary.ITEM)
@@ -154,7 +156,7 @@ class Gate:
             decodes: If False, `Passed.received` may be missing, and only the receiver checks constraints.
             bytes_max: Unless it is 0, encoding stops at this size, and never begins for many items.
         """
-        if self._is_exempt is None or self.codec.is_extended:
+        if self._is_exempt is None or self.codec.is_extended or (bytes_max and self._copies_bytes):
             return None
         if not (proof := self.exactness.prove(value, _QUICK_ITEMS_MAX if bytes_max else math.inf)):
             return None

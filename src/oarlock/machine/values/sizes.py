@@ -42,26 +42,33 @@ _encode_roughly = bounded(_written_fields)
 """Runs none of Pydantic's code, and so adds little to a call."""
 
 
-def is_far_beyond(value: Any, bytes_max: int) -> bool:
-    """Whether the encoding of a value is far beyond a limit. Finding that out writes little more than it."""
+def is_far_beyond(value: Any, bytes_max: int, may_shrink: bool) -> bool:
+    """Whether the encoding of a value is far beyond a limit.
+
+    Args:
+        may_shrink: Whether Pydantic may write less than a model's fields. It then has to serialize all of it.
+    """
     bound = _SLACK * bytes_max
     try:
         if _encode_roughly(value, bound) is not None:
             return False
-        return encode_within(value, bound, _serialized_fields) is None
+        return not may_shrink or encode_within(value, bound, _serialized_fields) is None
     except MemoryError:
         raise
     except Exception:  # The gate knows more types, and has better errors for the others.
         return False
 
 
-def check_arguments(qualname: str, args: tuple[Any, ...], bytes_max: int, may_be_deep: bool = False) -> None:
+def check_arguments(
+    qualname: str, args: tuple[Any, ...], bytes_max: int, may_be_deep: bool = False, may_shrink: bool = True
+) -> None:
     """Raise `UsageError` if the arguments of a call are far beyond a limit in bytes.
 
     Args:
         may_be_deep: Whether their types let them contain themselves.
+        may_shrink: See `is_far_beyond`.
     """
-    if is_far_beyond(args, bytes_max):
+    if is_far_beyond(args, bytes_max, may_shrink or may_be_deep):
         raise _too_large(qualname, bytes_max, UNLESS_CIRCULAR if may_be_deep else "")
 
 

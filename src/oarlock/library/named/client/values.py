@@ -111,8 +111,10 @@ class Values:
         _refuse(f"the value of {key!r:.100} in {name!r} has", fields, retired)
 
     def encode(self, value: object, name: str) -> bytes:
-        if type(value) not in self._gate.atoms and is_far_beyond(value, REQUEST_BYTES_MAX):
-            doubt = UNLESS_CIRCULAR if self._gate.may_be_deep(value) else ""
+        gate = self._gate
+        may_shrink = gate.codec.tree.has_untyped or not gate.exactness.covers_type
+        if type(value) not in gate.atoms and is_far_beyond(value, REQUEST_BYTES_MAX, may_shrink):
+            doubt = UNLESS_CIRCULAR if gate.may_be_deep(value) else ""
             raise too_large(f"this value for {name!r}", doubt)
         try:
             passed = self._gate.pass_(value)
