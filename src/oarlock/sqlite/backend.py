@@ -100,6 +100,10 @@ class SqliteBackend(Backend):
     def is_busy(self) -> bool:
         return self._is_busy and not self.statement_log.has_diverged  # Such a state goes into quarantine.
 
+    @property
+    def database_bytes(self) -> int | None:
+        return None if (copy := self.store.existing) is None else copy.space.database_bytes
+
     def open(self, data_dir: str | None, *, is_new: bool) -> None:
         path, keeper = None if data_dir is None else Path(data_dir), self.keeper
         # An operator who skips an entry is repairing something, and should get a database from scratch.

@@ -45,6 +45,7 @@ class Space:
 
     Attributes:
         has_seen_damage: Whether an attempt to give space back has ever hinted at damage.
+        database_bytes: The size of the database at the latest look. Reading it never waits for the disk.
     """
 
     def __init__(self, path: Path, writer: Connection) -> None:
@@ -54,7 +55,7 @@ class Space:
         self._is_scarce = self.has_seen_damage = False
         self._retry_at = self._look_at = 0.0
         self._pause = _RETRY_SECONDS
-        self._look_at_changes = 0
+        self._look_at_changes = self.database_bytes = 0
 
     def note_batch(self, began: float) -> bool:
         """Return whether to look at the files, after a batch that began at a `monotonic` time."""
@@ -71,8 +72,9 @@ class Space:
         The zeros go through the WAL, so the very command that frees space could fill every member's disk.
         """
         try:
+            self.database_bytes = self._size()
             is_scarce = self._room() < 2 * self._path.stat().st_size + 2 * WAL_BYTES
-        except OSError:
+        except OSError, sqlite3.Error, DiskFailure:
             return  # The next command finds out whether the disk has failed.
         if is_scarce != self._is_scarce:
             self._writer.run(f"pragma main.secure_delete = {'fast' if is_scarce else 'on'}")

@@ -197,6 +197,7 @@ class Components:
             build=self.builds.status(),
             backups=self.backup_status(),
             timers=self._timers.lateness(),
+            database_bytes=self.machine.adapter.backend.database_bytes,
             long_command=name,
             long_command_seconds=seconds,
         )

@@ -162,6 +162,11 @@ class Backend(ABC):
         """Whether a worker thread is applying an entry to a database, for which a capture has to wait."""
         return False
 
+    @property
+    def database_bytes(self) -> int | None:
+        """The size of a database, or None for other states."""
+        return None
+
     def open(self, data_dir: str | None, *, is_new: bool) -> None:  # noqa: B027
         """Note the member's data directory, once it is locked. Raises `StorageError` or `UsageError`."""
 
