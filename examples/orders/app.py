@@ -155,6 +155,12 @@ async def health(replica: Member) -> JSONResponse:
     return JSONResponse(*replica.health())
 
 
+@app.get("/traffic")
+async def traffic(replica: Member) -> JSONResponse:
+    health = replica.health()
+    return JSONResponse(health.page, 503 if health.refuses else health.status)
+
+
 @app.exception_handler(Refusal)
 async def refused(request: Request, error: Refusal) -> JSONResponse:
     return JSONResponse({"detail": str(error)}, 404 if isinstance(error, NotFound) else 409)

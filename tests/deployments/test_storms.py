@@ -95,9 +95,9 @@ class Unsteady(banks.Accounts):
 
 
 class Wordy(banks.Accounts):
-    @oarlock.command
-    def deposit(self, who: str, amount: int) -> str:
-        return f"{self._add(who, amount)} euros"
+    @oarlock.query
+    def balances(self) -> str:
+        return f"{sum(self.money.values())} euros"
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ class Wordy(banks.Accounts):
     [
         (Listed, None, "cannot continue from the old class's state"),
         (Unsteady, None, "is not deterministic"),
-        (Wordy, None, r"deposit\(.*\) fails on a member with the"),
+        (Wordy, None, r"balances\(\) fails on a member with the"),
         (banks.Limited, lambda bank: not bank.money, "the check does not hold"),
     ],
 )

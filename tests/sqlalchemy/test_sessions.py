@@ -136,7 +136,7 @@ def test_a_session_lasts_until_the_result_is_encoded() -> None:
     teller = Teller()
     session, seen = teller.cls.SESSION(), []
     guard = SimpleNamespace(
-        check_sender=lambda *_: None, misreading=lambda *_: seen.append(len(session.dirty)) or ""
+        check_sender=lambda *_: None, readable=lambda *given: seen.append(len(session.dirty)) or given[-1]
     )
     teller.adapter.executor.execute([teller.encode(teller.cls.run, [DEBIT])], 1, [Sender(1, guard)])
     assert (seen, len(session.dirty)) == ([1], 0)

@@ -54,7 +54,7 @@ async def test_the_leader_refuses_only_the_arguments_that_it_would_misread(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The caller's member may have checked a call before the leader was restarted.
-    monkeypatch.setattr(PeerCode, "check", lambda peers, call: None)
+    monkeypatch.setattr(PeerCode, "check", lambda peers, call: call)
     leader, caller = await cluster.start(New, "a", "ab", priority=9), await cluster.start(Old, "b", "ab")
     await until_started([leader, caller])
 

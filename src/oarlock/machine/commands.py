@@ -7,6 +7,7 @@ have executed it, so a member that cannot execute it must stop.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from types import MethodType
 from typing import Any, NamedTuple
@@ -35,6 +36,7 @@ from oarlock.machine.values.calls import (
     spec_of,
 )
 from oarlock.machine.values.ignored_types import check_method
+from oarlock.machine.values.unused_defaults import parameters_of, without_last_defaults
 from oarlock.machine.versions import BUILT_IN, check_version, declared_by
 
 
@@ -141,7 +143,7 @@ class CommandTable:
         specs |= {name: each for name, each in self.queries.items() if name not in self._implied}
         specs = {name: each for name, each in specs.items() if not name.startswith(BUILT_IN)}
         return ClassSchema(
-            parameters={name: each.parameter_types for name, each in specs.items()},
+            parameters={name: parameters_of(each) for name, each in specs.items()},
             results={name: each.result_types for name, each in specs.items()},
             retired=self.declared.retired,
             validated=[name for name, each in specs.items() if each.validates and name in self.by_name],
@@ -181,6 +183,10 @@ class CommandTable:
         name, _, spec = self.by_name.get(call.name) or self.find(call.name)
         if self.original_parts is not None:
             self.original_parts.check(name)
+        if spec.since[-1] > version:  # A call that skips a parameter has the defaults of all later ones.
+            count = bisect_right(spec.since, version) - 1
+            if (shorter := without_last_defaults(call, parameters_of(spec)[0], count)) is not call:
+                data = encode_decoded(call := standing_for(call, shorter))
         is_final = is_checked and _is_final(call, spec)
         arguments = None if is_final else self._checked_arguments(name, call, len(data), spec)
         if (level := self._levels.get(name, 0)) > self.extensions.level:
@@ -225,6 +231,13 @@ class CommandTable:
         for field, value in spec.unknown_fields(call.arguments, retired):
             if checksum(value) not in defaults.get(field, ()):
                 raise UsageError(f"{spec.name}: an argument has the unknown field {field!r:.100}")
+
+
+def standing_for(call: Call, changed: Call) -> Call:
+    """Let a changed call count as the original one, because its retry may reach a member that keeps it."""
+    if changed is call or not call.session:
+        return changed
+    return msgspec.structs.replace(changed, original=call.original or checksum_of(call))
 
 
 def _is_final(call: Call, spec: MethodSignature) -> bool:

@@ -17,7 +17,10 @@ class Health(NamedTuple):
     """
 
     page: dict[str, str]
-    """The body of ``/health``: ``health`` is "true" or "false", and ``reason`` explains a failure."""
+    """The body of ``/health``: ``health`` is "true" or "false", and ``reason`` explains a failure.
+
+    While there are any `refuses`, the key of that name lists them.
+    """
     status: int
     """200 or 503."""
 
@@ -25,6 +28,11 @@ class Health(NamedTuple):
     def reason(self) -> str:
         """Why the member cannot serve requests; "" if it can."""
         return self.page["reason"]
+
+    @property
+    def refuses(self) -> tuple[str, ...]:
+        """The methods that the member has to refuse while it stands by. They do not make it unhealthy."""
+        return tuple(filter(None, self.page.get("refuses", "").split(", ")))
 
     def __bool__(self) -> bool:
         return self.status == 200

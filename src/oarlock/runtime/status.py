@@ -244,6 +244,8 @@ class BuildStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Why the build of a running member cannot come into force, and what to do; otherwise ""."""
     difference: str = ""
     """The commands or settings in which this member's automatic build differs from the one in force."""
+    refuses: tuple[str, ...] = ()
+    """The methods that this member cannot forward while it stands by, because their types differ too much."""
 
 
 class BackupStatus(msgspec.Struct, frozen=True, kw_only=True):

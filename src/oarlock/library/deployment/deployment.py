@@ -425,4 +425,9 @@ class Deployment:
         return self._roster.servers
 
     def status(self) -> BuildStatus | None:
-        return self._readiness.status(self._frontend.features.too_old()) if self._is_active.is_set() else None
+        if not self._is_active.is_set():
+            return None
+        status = self._readiness.status(self._frontend.features.too_old())
+        if status is None or not status.stands_by:
+            return status
+        return msgspec.structs.replace(status, refuses=self._machine.senders.refused_by(self._roster.servers))

@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -34,11 +34,13 @@ from oarlock.library.remote.interface import interface_checksum
 from oarlock.library.remote.messages import NextChange, Query, Request, Wait, WaitForLeader, decode_change
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.schema_guard import SchemaGuard
+from oarlock.library.serving.connection import Connection
 from oarlock.library.serving.replies import Continuation, Reply, Ticket
 from oarlock.library.serving.routing import Attempt, Detour, Route, is_void
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.built_in.sessions import MANAGEMENT
 from oarlock.machine.built_in.tenure import Tenure, runs_application
+from oarlock.machine.execution.on_leader.forwarded import with_forwarder
 from oarlock.machine.values.calls import Call, decode_call, encode_decoded
 from oarlock.machine.values.usual_calls import with_stamp
 
@@ -222,6 +224,9 @@ class Router:
             call = replace(call, tenure=stamp)
             entry = with_stamp(entry, stamp) or encode_decoded(call)
         if not ticket.forwards:  # The member that has forwarded it repeats it.
+            if ticket.is_stamped and self._machine.logs_statements:
+                tunnel = cast(Connection, ticket.caller).transport
+                entry = with_forwarder(call, tunnel.get_extra_info("member"))
             return call, entry, ticket.reply
         self._take_off(ticket, stamp)
         return call, entry, _Flight(self, ticket, stamp, repeat)
@@ -329,12 +334,14 @@ class Router:
             return await self._ask(request, timeout)
         except UsageError as error:
             if (
-                error.code != "unknown_query"
+                error.code not in ("unknown_query", "argument_mismatch")
                 or (name := decode_call(call).name) not in self._machine.commands.queries
             ):
                 raise
-            build = self._roster.tracker.latest.build
-            raise WrongVersion(f"{describe(build)} is in force, and has no query {name}") from None
+            why = f"has no query {name}" if error.code == "unknown_query" else f"refuses this call: {error}"
+            raise WrongVersion(
+                f"{describe(self._roster.tracker.latest.build)} is in force, and {why}"
+            ) from None
 
     async def forward_query(
         self, call: bytes, max_staleness: float, timeout: float, may_block: bool = False

@@ -42,12 +42,12 @@ Send = Callable[[NodeId, Segment], None]
 
 
 class Tunnel(asyncio.Transport):
-    """One end of a stream."""
+    """One end of a stream. Its extra info `member` is the ID of the other end."""
 
     def __init__(
         self, peer: NodeId, number: int, is_caller: bool, send: Send, protocol: asyncio.Protocol
     ) -> None:
-        super().__init__()
+        super().__init__({"member": peer})
         self.number = number
         self._peer, self._is_caller, self._send, self._protocol = peer, is_caller, send, protocol
         self._loop = asyncio.get_running_loop()

@@ -92,7 +92,10 @@ def check_health(get_status: Callable[[], Status]) -> Health:
         status = get_status()
     except OarlockError as error:
         return health_because(str(error))
-    return health_because(stopped(status) or disk_problem(status) or problem_of(status))
+    health = health_because(stopped(status) or disk_problem(status) or problem_of(status))
+    if (build := status.machine and status.machine.build) and build.refuses:
+        health.page["refuses"] = ", ".join(build.refuses)
+    return health
 
 
 def make_collector(get_status: Callable[[], Status]) -> Collector:

@@ -11,17 +11,20 @@ from msgspec.structs import replace
 from oarlock.errors import DECODE_ERRORS, WrongVersion
 from oarlock.library.long_polls import digest
 from oarlock.machine.built_in.sessions import checksum_of
+from oarlock.machine.commands import standing_for
 from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.details import Details
 from oarlock.machine.encoding.encoded import Encoded
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.evolution.compatibility import Problem, mismatches
 from oarlock.machine.evolution.implied_queries import result_types
-from oarlock.machine.evolution.nodes import ClassSchema, Node, Types, Untranslatable
+from oarlock.machine.evolution.nodes import ClassSchema, Node, Types, Untranslatable, is_listed
 from oarlock.machine.evolution.other_versions import translated_shape
 from oarlock.machine.evolution.translation import Translation
+from oarlock.machine.evolution.unreadable import why_unreadable
 from oarlock.machine.values.calls import Call, decode_call, encode_decoded
 from oarlock.machine.values.results import UnreadableResult, split_result
+from oarlock.machine.values.unused_defaults import call_without_defaults, result_without_defaults
 
 _log = logging.getLogger("oarlock.library")
 
@@ -36,6 +39,8 @@ class _Member:
         self.schema = schema
         self.calls: dict[str, Translation] = {}
         self.results: dict[str, Translation] = {}
+        self.unreadable: dict[str, str] = {}
+        """For each command, why the client could read none of its results, or ""."""
         self.digests: dict[tuple[bytes, bytes], bytes] = {}
         """By query and digest of a translated result: the digest of the result as the member has sent it."""
 
@@ -76,7 +81,8 @@ class SchemaGuard:
         """Return a call as the member has to get it.
 
         Raises:
-            WrongVersion: The member would misread the call, or the call could erase a field.
+            WrongVersion: The member would misread the call, the call could erase a field, or this client
+                could not read the result of a command.
         """
         try:
             call = decode_call(data)
@@ -84,9 +90,12 @@ class SchemaGuard:
             if was_interrupted(decode_call, data):
                 raise
             return data  # The member says what is wrong.
+        if writes:
+            self.check_result_type(call.name, member)
         ours, theirs = self._own.parameters.get(call.name), member.parameters.get(call.name)
         if ours is None or theirs is None or ours == theirs:
             return data
+        whole, call = call, standing_for(call, call_without_defaults(call, theirs, ours))
         arguments = encode_value(call.arguments)
         for label, field in self._dropped.items() if writes else ():
             if any(each.label == label for each in mismatches(arguments, _without_fields(ours, label))):
@@ -105,8 +114,26 @@ class SchemaGuard:
             raise WrongVersion(
                 f"the member's class would misread this call of {call.name}: {error}", is_outdated=True
             ) from None
+        if not writes:
+            _check_query(translated, translations[call.name], member)
         self._note_other_names(call, theirs, ours)
-        return encode_decoded(replace(translated, shape=translated_shape(theirs))) if call.shape else data
+        if call.shape:
+            return encode_decoded(replace(translated, shape=translated_shape(theirs)))
+        return data if call is whole else encode_decoded(call)
+
+    def check_result_type(self, name: str, member: ClassSchema) -> None:
+        """Refuse a command that would take effect, and then certainly fail its caller."""
+        known = self._member(member).unreadable
+        if name not in known:
+            ours, theirs = self._own.results.get(name), member.results.get(name)
+            if ours is None or theirs is None:
+                return
+            known[name] = why_unreadable(ours, theirs)
+        if known[name]:
+            raise WrongVersion(
+                f"this call of {name} was not executed, because its caller cannot read the result of the "
+                f"member's code: {known[name]}. Complete the deployment, or update the client"
+            )
 
     def translate_result(self, data: bytes, result: bytes, member: ClassSchema) -> bytes:
         """Return a result as this client has to decode it, and note the fields that it loses.
@@ -117,7 +144,8 @@ class SchemaGuard:
         name = decode_call(data).name
         if not result or (translation := self._for_results(name, member)) is None:
             return result
-        plain, details = split_result(result)
+        pruned = result_without_defaults(result, result_types(self._own, name) or [], translation.written)
+        plain, details = split_result(pruned)
         try:
             translated, details = translation.rewrite(plain, details)
         except Untranslatable as error:
@@ -125,7 +153,7 @@ class SchemaGuard:
             raise UnreadableResult(text, plain) from None
         for each in translation.dropped(translated):
             self._note_dropped(name, each.label, each.field)
-        if not translation.is_needed:
+        if not translation.is_needed and pruned is result:
             return result
         if details is not None:
             details = replace(details, tagged=bytes(translated) if details.tagged else b"")
@@ -139,9 +167,10 @@ class SchemaGuard:
     def translate_digest(self, data: bytes, known: bytes, member: ClassSchema) -> bytes:
         """Return `Wait.known` for the member. If it cannot be translated, the wait ends at once."""
         translation = self._for_results(decode_call(data).name, member)
-        if not known or translation is None or not translation.is_needed:
+        if not known or translation is None:
             return known
-        return self._member(member).digests.get((digest(data), known), bytes(len(known)))
+        otherwise = bytes(len(known)) if translation.is_needed else known
+        return self._member(member).digests.get((digest(data), known), otherwise)
 
     def _note_other_names(self, call: Call, theirs: Types, ours: Types) -> None:
         """Warn of a parameter that may be replaced. Only the member's code could tell that from a rename."""
@@ -184,6 +213,22 @@ def _check_parameters(arguments: bytes, theirs: Types, ours: Types) -> None:
     for each in mismatches(arguments, [replace(theirs[0], inner=[])], [replace(ours[0], inner=[])]):
         if each.problem is Problem.MISREAD:
             raise Untranslatable(each.text)
+
+
+def _check_query(call: Call, translation: Translation, member: ClassSchema) -> None:
+    """Raise `WrongVersion` if a query has a value that the member lacks. It only checks commands for that."""
+    theirs, problem = member.parameters[call.name][0], ""
+    if not len(theirs.required) <= len(call.arguments) <= len(theirs.names):
+        problem = f"it takes {len(theirs.required)} to {len(theirs.names)} arguments"
+    elif call.defaults is not None:
+        dropped = translation.dropped(encode_value(call.arguments))
+        lost = (each for each in dropped if not is_listed(member.retired, each.label, each.field))
+        problem = next((each.text for each in lost), "")
+    if problem:
+        raise WrongVersion(
+            f"the member's class cannot answer this call of {call.name}: {problem}. Complete the deployment, "
+            "or update the client"
+        )
 
 
 def _translated(call: Call, arguments: bytes, translation: Translation) -> Call:

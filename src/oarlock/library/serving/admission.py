@@ -36,7 +36,7 @@ from oarlock.library.versions.peer_code import PeerCode
 from oarlock.library.versions.rollout import Rollout
 from oarlock.machine.built_in.sessions import encode_keep_alive
 from oarlock.machine.encoding.reader import ENCODED_TAG
-from oarlock.machine.values.calls import Call, decode_call
+from oarlock.machine.values.calls import Call, decode_call, encode_decoded
 from oarlock.machine.values.usual_calls import with_stamp
 from oarlock.machine.versions import BUILT_IN
 from oarlock.runtime.proposals import TAG_BYTES, OnDone, settle
@@ -260,7 +260,8 @@ class Admission:
             self._disk.check(call, len(ticket.data))
         call = call if entry is ticket.data else decode_call(entry)
         if not (self._peers.uniform or tenure.has_one_code):  # Classes that stand by do not limit the calls.
-            self._peers.check(call)
+            if (for_all := self._peers.check(call)) is not call:
+                call, entry = for_all, encode_decoded(for_all)
             if self._needs_probe(ticket):
                 ticket.obstacle, ticket.is_probed = "the members with other code do not respond", True
                 ticket.prerequisite = partial(self._probe, call, entry)

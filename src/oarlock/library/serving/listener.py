@@ -362,7 +362,9 @@ class RemoteService(Service):
         while True:
             try:
                 await self._reach_quorum(timeout)
-                if not runtime.stands_by:
+                # With a database, a member goes on applying the log while it stands by.
+                router = frontend.reads.router if frontend.machine.logs_statements else None
+                if not runtime.stands_by and (router is None or router.is_local):
                     frontend.reads.check_readable()
                 problem = "its link to the leader is too slow" if frontend.runtime.forwards_slowly else ""
             except RequestTimeout as error:

@@ -188,6 +188,13 @@ def survey_code(adapter: MachineAdapter) -> Survey:
     )
 
 
+def checksums_of(adapter: MachineAdapter, functions: Iterable[Any]) -> set[int]:
+    """Return what each of some validators adds to `Survey.validators`."""
+    reach = _Reach(adapter)
+    roots = [reach.add(each, is_logic=True) for each in functions]
+    return {*_checksums(reach.follow(), _text_of, roots).values()}
+
+
 def _with_bodies(adapter: MachineAdapter) -> list[str]:
     """Return the application's commands if only the leader runs them, and otherwise none."""
     if adapter.executor is None:

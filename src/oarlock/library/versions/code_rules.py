@@ -12,9 +12,16 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from oarlock.errors import IncompatibleCode
-from oarlock.machine.evolution.nodes import ClassSchema
+from oarlock.machine.commands import standing_for
+from oarlock.machine.encoding.pydantic_models import encode_value
+from oarlock.machine.encoding.unordered_checksum import checksum
+from oarlock.machine.evolution.compatibility import Problem, mismatches
+from oarlock.machine.evolution.nodes import ClassSchema, is_listed
 from oarlock.machine.evolution.other_versions import numbers_differently
+from oarlock.machine.evolution.unreadable import why_uncallable, why_unreadable
 from oarlock.machine.ports import UnreadableSnapshot
+from oarlock.machine.values.calls import Call
+from oarlock.machine.values.unused_defaults import call_without_defaults
 from oarlock.machine.versions import NewerVersion
 from oarlock.raft.types import Configuration, NodeId
 from oarlock.runtime.divergence import agreed_value
@@ -38,6 +45,47 @@ def differing_commands(own: ClassSchema, schemas: Schemas) -> set[str]:
         for name, types in own.parameters.items()
         if any(schema.parameters.get(name) != types for schema in others)
     }
+
+
+def call_for_all(call: Call, own: ClassSchema, others: Iterable[ClassSchema]) -> Call:
+    """Return a call without the defaults that some member would reject, or else the call itself."""
+    for schema in others:
+        if (theirs := schema.parameters.get(call.name)) is not None:
+            call = standing_for(call, call_without_defaults(call, theirs, own.parameters[call.name]))
+    return call
+
+
+def objection(call: Call, own: ClassSchema, other: ClassSchema, version: int) -> str:
+    """Return why another class could not apply a call of this member's at the cluster's version, or ""."""
+    if (theirs := other.parameters.get(call.name)) is None:
+        return f"it has no command {call.name!r}"
+    retired, defaults = (
+        [name for name, since in other.retired.items() if since <= version],
+        call.defaults or {},
+    )
+    for each in mismatches(encode_value(call.arguments), theirs, own.parameters[call.name]):
+        if each.problem is not Problem.DROPPED or not (
+            is_listed(retired, each.label, each.field) or checksum(each.value) in defaults.get(each.field, ())
+        ):
+            return each.text
+    return ""
+
+
+def refused_methods(own: ClassSchema, executing: ClassSchema) -> dict[str, str]:
+    """Return the methods that a member cannot serve while it forwards them to another class, with the causes.
+
+    A method whose result is only readable if it is empty or `None` counts. One that only fails for some
+    arguments does not.
+    """
+    causes = {}
+    for name, ours in own.parameters.items():
+        if (theirs := executing.parameters.get(name)) is None:
+            causes[name] = "it has no such method"
+        else:
+            causes[name] = why_uncallable(theirs, ours) or why_unreadable(
+                own.results[name], executing.results[name], unless_empty=True
+            )
+    return {name: cause for name, cause in causes.items() if cause}
 
 
 def differs_by_host(configuration: Configuration, codes: Mapping[NodeId, int]) -> bool:

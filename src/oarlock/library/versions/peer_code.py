@@ -16,9 +16,8 @@ from oarlock.library.versions.peer_table import PeerTable
 from oarlock.library.versions.sender_checks import CodeReport, SenderChecks
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.pydantic_models import encode_value
-from oarlock.machine.encoding.unordered_checksum import checksum
-from oarlock.machine.evolution.compatibility import SILENT, Problem, mismatches
-from oarlock.machine.evolution.nodes import ClassSchema, is_listed
+from oarlock.machine.evolution.compatibility import SILENT, mismatches
+from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.evolution.state_names import with_names_of
 from oarlock.machine.values.calls import Call
 from oarlock.raft import NodeId
@@ -225,20 +224,27 @@ class PeerCode:
         except TimeoutError:
             raise RequestTimeout(timeout, False, why_still_starting(self._runtime)) from None
 
-    def check(self, call: Call) -> None:
-        """Raise `WrongVersion` if a running member, or the majority, could not apply a call."""
+    def check(self, call: Call) -> Call:
+        """Return a call without the defaults that some member would reject, or else the call itself.
+
+        Raises:
+            WrongVersion: A running member, or the majority, could not apply it.
+        """
         if call.name not in self._differing:
-            return
-        bystanders = self._bystanders()
+            return call
+        bystanders, own, version = self._bystanders(), self._machine.schema, self._machine.version
+        schemas = {member: each for member, each in self._schemas.items() if member not in bystanders}
+        call = rules.call_for_all(call, own, schemas.values())
         objections = {
             member: text
-            for member, schema in self._schemas.items()
-            if member not in bystanders and (text := self._objection(call, schema))
+            for member, schema in schemas.items()
+            if (text := rules.objection(call, own, schema, version))
         }
         for member, names in self._edited.items():
             if call.name in names:
                 objections.setdefault(member, _EDITED)
         self._judge(call, objections)
+        return call
 
     async def probe(self, call: Call, data: bytes) -> None:
         """Like `check`, for a command in `unsure`. Waits until a majority has responded."""
@@ -274,19 +280,6 @@ class PeerCode:
             return False
         found = mismatches(encode_value(call.arguments), theirs, self._machine.schema.parameters[call.name])
         return any(each.problem in SILENT for each in found)
-
-    def _objection(self, call: Call, schema: ClassSchema) -> str:
-        machine, defaults = self._machine, call.defaults or {}
-        if (theirs := schema.parameters.get(call.name)) is None:
-            return f"it has no command {call.name!r}"
-        retired = [name for name, since in schema.retired.items() if since <= machine.version]
-        for each in mismatches(encode_value(call.arguments), theirs, machine.schema.parameters[call.name]):
-            if each.problem is not Problem.DROPPED or not (
-                is_listed(retired, each.label, each.field)
-                or checksum(each.value) in defaults.get(each.field, ())
-            ):
-                return each.text
-        return ""
 
     def state_sources(self, obstacle: rules.Obstacle) -> list[NodeId]:
         """Return the members whose state this halted member may take."""

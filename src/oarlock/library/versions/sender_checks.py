@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
 from oarlock.errors import WrongVersion
 from oarlock.library.versions.code_identity import Code
+from oarlock.library.versions.code_rules import refused_methods
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.evolution.compatibility import Problem, mismatches
-from oarlock.machine.evolution.nodes import ClassSchema, Types
+from oarlock.machine.evolution.nodes import ClassSchema, Types, Untranslatable
+from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.values.calls import Call
 from oarlock.machine.values.results import split_result
+from oarlock.machine.values.unused_defaults import result_without_defaults
 from oarlock.raft import NodeId
 
 
@@ -52,12 +55,23 @@ class SenderChecks:
         self._schemas: Mapping[NodeId, ClassSchema] = {}
         self._reports: Mapping[NodeId, CodeReport] = {}
         self._differing: set[str] = set()
+        self._refused: dict[NodeId, list[str]] = {}
 
     def learn(
         self, schemas: Mapping[NodeId, ClassSchema], reports: Mapping[NodeId, CodeReport], differing: set[str]
     ) -> None:
         """Take what the members have announced, and the commands whose parameters differ on some."""
         self._schemas, self._reports, self._differing = schemas, reports, differing
+        self._refused = {}
+
+    def refused_by(self, members: Iterable[NodeId]) -> tuple[str, ...]:
+        """Return the methods of this member's class that it cannot forward to some of these members."""
+        own, known, names = self._machine.schema, self._refused, set[str]()
+        for member in members:
+            if member not in known:
+                known[member] = [*refused_methods(own, self._schemas.get(member, own))]
+            names.update(known[member])
+        return tuple(sorted(names))
 
     def check_sender(self, member: NodeId, call: Call) -> None:
         """Raise `WrongVersion` if this leader would misread the arguments of a member's call. Thread-safe.
@@ -91,21 +105,52 @@ class SenderChecks:
             return False
         return name in report.bodies and name in self.bodies and report.bodies[name] != self.bodies[name]
 
-    def misreading(self, member: NodeId, name: str, result: bytes) -> str:
-        """Return why a member's caller could not use the result of this leader, or "". Thread-safe."""
+    def readable(self, member: NodeId, forwarder: NodeId, name: str, result: bytes) -> bytes:
+        """Return a result of this leader as its caller can use it, or raise `WrongVersion`. Thread-safe.
+
+        Args:
+            member: The member that has proposed the call.
+            forwarder: The member that stands by, and has forwarded the call to that one; otherwise 0.
+        """
         own = self._machine.schema
-        theirs, ours = self._schemas.get(member, own).results.get(name), own.results.get(name)
-        if theirs is ours or not (theirs and ours) or theirs == ours:
-            return ""
-        # A renamed field is dropped under one name, and would have its default under the other.
-        lacks_field = not _fields_in(theirs) <= _fields_in(ours)
-        for each in mismatches(split_result(result)[0], theirs, ours):
-            if each.problem is not Problem.DROPPED or lacks_field:
-                return (
-                    f"this call of {name} was undone, because the caller's member cannot read the result of "
-                    f"the leader's code: {each.text}. Complete the deployment, or roll it back"
-                )
-        return ""
+        proposer = self._schemas.get(member, own)
+        result = readable_result(name, result, proposer, own)
+        if forwarder:
+            result = readable_result(name, result, self._schemas.get(forwarder, own), own, proposer)
+        return result
+
+
+def readable_result(
+    name: str, result: bytes, reader: ClassSchema, writer: ClassSchema, via: ClassSchema | None = None
+) -> bytes:
+    """Return a command's result without the defaults that a reader would reject. Raises `WrongVersion`.
+
+    Args:
+        via: The class from which the reader translates the result, if it has forwarded the call.
+    """
+    theirs, ours = reader.results.get(name), writer.results.get(name)
+    if theirs is ours or not (theirs and ours) or theirs == ours:
+        return result
+    result = result_without_defaults(result, theirs, ours)
+    if problem := _misreading(split_result(result)[0], theirs, ours, via.results.get(name) if via else None):
+        raise WrongVersion(
+            f"this call of {name} was undone, because the caller's member cannot read the result of the "
+            f"leader's code: {problem}. Complete the deployment, or roll it back"
+        )
+    return result
+
+
+def _misreading(encoded: bytes, reader: Types, writer: Types, via: Types | None) -> str:
+    try:
+        translated = bytes(Translation(reader, via).rewrite(encoded)[0]) if via else encoded
+    except Untranslatable as error:
+        return str(error)
+    # A renamed field is dropped under one name, and would have its default under the other.
+    lacks_field = not _fields_in(reader) <= _fields_in(writer)
+    for each in mismatches(translated, reader, writer if translated == encoded else None):
+        if each.problem is not Problem.DROPPED or lacks_field:
+            return each.text
+    return ""
 
 
 def _fields_in(types: Types) -> set[tuple[str, str]]:

@@ -109,7 +109,7 @@ def _mismatches(
                 continue
             value, ours, theirs = _without_tag(value, tagged), tagged, tagged_as(name, theirs, writer) or ANY
         if start and ours.kind == "union":
-            owners = [reader[each] for each in ours.inner if _may_have_written(reader[each], value, reader)]
+            owners = [reader[each] for each in ours.inner if may_have_written(reader[each], value, reader)]
             if len(owners) > 1:
                 # Guesses inside a guess would take exponential time.
                 yield from () if is_guess else _dropped_by_all(value, owners, theirs, reader, writer)
@@ -186,7 +186,7 @@ def _dropped_by_all(
     )
 
 
-def _may_have_written(node: Node, value: Any, types: Types) -> bool:
+def may_have_written(node: Node, value: Any, types: Types) -> bool:
     """Whether a plain value has the form, the keys and the discriminator of a union's alternative."""
     if alternative(value, node, types) is None:
         return False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -35,6 +35,10 @@ class Local(NamedTuple):
     """The other name that decoding accepts for each renamed field, with the name that the field has here."""
     misreadings: tuple[Misreading, ...] = ()
     """The aliases that this type may have come from, and that Oarlock 0.11 took for another type."""
+    cls: Any = None
+    """The class of a record."""
+    is_default: Callable[..., bool] = lambda *_: False
+    """Of a method's parameters: whether an argument is the default, given its place, encoding and details."""
 
 
 class Node(msgspec.Struct, omit_defaults=True, dict=True):

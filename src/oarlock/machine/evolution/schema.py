@@ -306,7 +306,7 @@ class Schema:
             if isinstance(info, types.DataclassType) and factory is msgspec.NODEFAULT:
                 self.optional.setdefault(name, []).append(sums[0])
                 self.converts, self.ordered = True, False
-        node.local = _local(cls, fields, cls in self._in_models)._replace(aliases=aliases)
+        node.local = _local(cls, fields, cls in self._in_models)._replace(aliases=aliases, cls=cls)
         if node.kind == "array":
             node.was = _previous_names(cls, node.names)
         return f"{{{','.join(shapes)}}}"

@@ -6,5 +6,6 @@
   `fake_environment` provides.
 - `execution_history` compares the replicas with each other. `replay` re-executes the logged commands in fresh
   processes. `canonical_form` normalizes results and states so that they can be compared.
+- `refused_calls` finds the calls that a member would refuse during a deployment.
 - `call_order` checks the clients' responses for linearizability.
 """

@@ -49,8 +49,8 @@ class AnySender:
     def check_sender(self, member: int, call: Call) -> None:
         pass
 
-    def misreading(self, member: int, name: str, result: bytes) -> str:
-        return ""
+    def readable(self, member: int, forwarder: int, name: str, result: bytes) -> bytes:
+        return result
 
 
 def database_of(adapter: MachineAdapter) -> SqliteBackend | None:

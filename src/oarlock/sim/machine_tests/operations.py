@@ -99,7 +99,7 @@ class Operations:
         if kind_of(method) != kind:
             name = getattr(method, "__qualname__", repr(method))
             raise UsageError(f"{name} is not a {kind}: mark it with @oarlock.{kind}, or list it elsewhere")
-        return method, _from_types(method, self._machine) if draw is None else draw
+        return method, arguments_by_types(method, self._machine) if draw is None else draw
 
     def arguments(self, method: Method, draw: Draw, rng: random.Random) -> tuple[Any, ...]:
         drawn = draw(rng)
@@ -112,7 +112,8 @@ class Operations:
         return arguments
 
 
-def _from_types(method: Method, machine: object) -> Draw:
+def arguments_by_types(method: Method, machine: object) -> Draw:
+    """Return a function that draws the arguments of a method from its annotations."""
     hints = hints_of(method, machine)
     parameters = list(inspect.signature(method).parameters.values())[1:]
     draws = {each.name: values_of(hints[each.name]) for each in parameters if each.name in hints}

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import logging
 import random
+import warnings
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing
 from typing import Any
@@ -34,6 +35,7 @@ from oarlock.sim.machine_tests.builds import BuildUpgradeWorkload
 from oarlock.sim.machine_tests.canonical_form import show
 from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.operations import Asked, Draw, Operations
+from oarlock.sim.machine_tests.refused_calls import refused_calls
 from oarlock.sim.machine_tests.replay import elsewhere, origin_of
 from oarlock.sim.machine_tests.replica_under_test import Check
 from oarlock.sim.machine_tests.workload import MachineWorkload
@@ -67,6 +69,8 @@ class Storm(msgspec.Struct, frozen=True):
     """Number of commands whose outcome the client never learned."""
     fresh_processes: bool
     """Whether the commands were replayed in fresh processes, or need not be, as on a `SqliteMachine`."""
+    refused: tuple[str, ...] = ()
+    """The methods whose calls can fail during the deployment. `storm` has warned of each."""
 
     def __str__(self) -> str:
         text = (
@@ -77,6 +81,8 @@ class Storm(msgspec.Struct, frozen=True):
             text += f"; {self.unknown} commands without an answer"
         if not self.fresh_processes:
             text += "; not executed in fresh processes: the order of sets is not checked"
+        if self.refused:
+            text += f"; calls of {', '.join(self.refused)} can fail during the deployment"
         return text
 
 
@@ -103,7 +109,8 @@ def storm(
     Args:
         machine: the class, or a factory function.
         upgrade_to: a new class to deploy in a rolling upgrade, with rollbacks. Clients call the commands of
-            both the old and the new class, but queries and `check` run only on the new class.
+            both the old and the new class, but queries and `check` run only on the new class. A
+            `UserWarning` describes each method of which a member would refuse calls meanwhile.
         builds: whether the members of that upgrade have builds, so that the two classes may compute different
             results. `sessions` and `atomic` then have no effect. By default, they have builds if a `Replica`
             without ``build=`` would.
@@ -148,11 +155,15 @@ def storm(
         )
     made = _example(make, bool(builds))
     before = None if old is None else _example(old, bool(builds))
+    is_automatic = builds is None
     if builds is None:
         builds = old is not None and _switches_by_default(old, make)
     name = type(made).__name__
     asked = Operations(made, commands, queries, operations, before)
     print(f"storm: {name}, {_name_seeds(chosen)}")
+    refused = refused_calls(old, make, asked, forwards=builds, is_automatic=is_automatic) if old else {}
+    for text in refused.values():
+        warnings.warn(text, stacklevel=2)
     reports: list[Report] = []
     ledgers: list[ExecutionHistory] = []
     unrepeatable: set[str] = set()
@@ -181,6 +192,7 @@ def storm(
         sum(report.seconds for report in reports),
         sum(report.unknown for report in reports),
         origin is not None or is_database,
+        tuple(refused),
     )
     print(done)
     if unrepeatable:

@@ -36,6 +36,7 @@ from oarlock.machine.built_in.tenure import BEGIN_TENURE, runs_application
 from oarlock.machine.clock import CommandClock
 from oarlock.machine.context import isolated
 from oarlock.machine.execution.causes import text_of
+from oarlock.machine.execution.on_leader.forwarded import without_forwarder
 from oarlock.machine.execution.on_leader.signatures import Signatures
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
@@ -76,8 +77,8 @@ class SenderGuard(Protocol):
     def check_sender(self, member: int, call: Call) -> None:
         """Raise `WrongVersion` if the leader would misread the arguments."""
 
-    def misreading(self, member: int, name: str, result: bytes) -> str:
-        """Return why the member could not read the result, or ""."""
+    def readable(self, member: int, forwarder: int, name: str, result: bytes) -> bytes:
+        """Return a result as the member and its forwarder, if any, can read it. Raises `WrongVersion`."""
 
 
 class Sender(msgspec.Struct, frozen=True, gc=False):
@@ -195,15 +196,16 @@ class Executor:
         batch, size, sessions = Batch([]), 0, self._adapter.sessions.disposable(time)
         now = self.clock()
         deadline = now + BATCH_SECONDS
-        for data, sender in commands:
-            call = _call_in(data)
+        for sent, sender in commands:
+            call = _call_in(sent)
+            data, forwarder = (sent, 0) if call is _UNDECODABLE else without_forwarder(call, sent)
             if call.name in _CHANGE_THE_RULES:
                 break
             if self._is_runnable(call) and _is_first_attempt(sessions, call):
                 self.running = call.name
                 self.current = RunningCommand(batch, len(batch.commands), call, data, time)
                 try:
-                    effects, outcome = isolated(self._run, draft, call, data, sender)
+                    effects, outcome = isolated(self._run, draft, call, data, sender, forwarder)
                 finally:
                     self.current, self.running = None, _BETWEEN_COMMANDS
                 began, now = now, self.clock()
@@ -219,7 +221,7 @@ class Executor:
         return batch
 
     def _run(
-        self, draft: Draft, call: Call, data: bytes, sender: Sender | None
+        self, draft: Draft, call: Call, data: bytes, sender: Sender | None, forwarder: int
     ) -> tuple[Effects | Failed, Outcome]:
         adapter, result = self._adapter, b""
         try:
@@ -240,8 +242,11 @@ class Executor:
         def run() -> bytes:
             nonlocal result
             result = _encode_result(spec, call, method(*arguments))
-            if sender is not None and (problem := sender.guard.misreading(sender.member, call.name, result)):
-                raise _UnusableResult(Failed(Fault.WRONG_VERSION, problem))
+            if sender is not None:
+                try:
+                    result = sender.guard.readable(sender.member, forwarder, call.name, result)
+                except WrongVersion as error:
+                    raise _UnusableResult(Failed(Fault.WRONG_VERSION, str(error))) from None
             return result
 
         try:
