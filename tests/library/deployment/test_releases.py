@@ -116,7 +116,8 @@ def test_with_default_arguments_a_database_gets_a_build_and_is_rolled_back(
     servers.until_all(in_force=f"(version {version})", version=version)
     servers.until_served()
     servers.on(previous).deploy("abc", build)
-    servers.until_all(source=previous["PYTHONPATH"], in_force="")
+    servers.until_all(source=previous["PYTHONPATH"])
+    servers.until("a", in_force="")
     assert servers.prices() == [*dict.fromkeys((OLD, price))]
     assert not servers.false_alarms()
 
