@@ -37,6 +37,7 @@ from oarlock.machine.clock import CommandClock
 from oarlock.machine.context import isolated
 from oarlock.machine.execution.causes import text_of
 from oarlock.machine.execution.on_leader.forwarded import without_forwarder
+from oarlock.machine.execution.on_leader.operator_sql import OPERATOR_SQL, run_sql
 from oarlock.machine.execution.on_leader.signatures import Signatures
 from oarlock.machine.levels import Since
 from oarlock.machine.values.calls import Call, MethodSignature, decode_call
@@ -224,6 +225,8 @@ class Executor:
         self, draft: Draft, call: Call, data: bytes, sender: Sender | None, forwarder: int
     ) -> tuple[Effects | Failed, Outcome]:
         adapter, result = self._adapter, b""
+        if call.name == OPERATOR_SQL:
+            return self._run_sql(draft, call), _FAILURE  # It has no session that would keep an outcome.
         try:
             if adapter.commands.declared.retired:
                 adapter.commands.check_retired(call.name, adapter.version)
@@ -260,6 +263,14 @@ class Executor:
             if not self.should_stop:  # Otherwise, this member has interrupted the command.
                 adapter.on_undone(self.running, error)
             return adapter.causes.describe(error), _FAILURE
+
+    def _run_sql(self, draft: Draft, call: Call) -> Effects | Failed:
+        try:
+            return run_sql(call, draft, self._log, self.clock, lambda: self.should_stop)
+        except NotPortable as error:
+            return Failed(Fault.WRONG_VERSION, f"the command was undone, because {error}")
+        except BaseException as error:  # An interruption is no `Exception`.
+            return self._adapter.causes.describe(error)
 
     # ---- A command that takes too long, as another thread sees it
 
