@@ -156,4 +156,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backups have been unfit for a restore for {{ $value | humanizeDuration }}"
-          description: "One is late, or their location fails, is not shared, or has another cluster's. `oarlock doctor` says which."
+          description: "A backup or the shipped log is late, or their location fails, is not shared, or has another cluster's. `oarlock doctor` says which."

@@ -13,7 +13,10 @@ from oarlock import Backups
 from oarlock.library.backup.source import StoreSource
 from oarlock.library.backup_file import write_backup
 from oarlock.library.config_files import MemberFile, read_file
+from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.membership import new_member
+from oarlock.library.named.state.structures import Structures
+from oarlock.machine.adapter import MachineAdapter
 from oarlock.raft import Configuration, Member
 from oarlock.raft.types import Snapshot
 from oarlock.ready.files import origin_of
@@ -95,7 +98,8 @@ async def test_an_outdated_file_restores_no_removed_member_at_a_start(site: Site
     back_up(a, b, removed=(c.id,))
     shutil.move("saved", "000001-20260302T140531Z-a-i9-s1-f0000000a.backup")
     origin = origin_of(read_file("k/a.toml", MemberFile))
-    source = StoreSource(Backups(".", restore=True), origin, Path("k/a.data"), has_file=True)
+    machine = CheckedMachine(MachineAdapter(Structures()), None)
+    source = StoreSource(Backups(".", restore=True), origin, Path("k/a.data"), machine, has_file=True)
     async with source.watching():
         await until(lambda: source.offer.name)
     assert f"names c at {c.peer_urls[0]}" in source.offer.refusal

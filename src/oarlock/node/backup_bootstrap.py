@@ -2,6 +2,7 @@
 
 A member's data is newer than any backup, so a cluster is only restored once every address has answered that
 it has none. The members also have to find the same backup, for which they publish a digest of its name.
+If a log was shipped after it, each replays that first, and they also have to arrive at the same state.
 
 These functions are pure. `oarlock.node.backup_lobby` acts on them.
 """
@@ -33,11 +34,19 @@ class Offer(NamedTuple):
     """Why it is not to be restored, and the ways out."""
     unknown: str = ""
     """Why the location cannot be read."""
+    pieces: str = ""
+    """Identifies the pieces of the log after the backup, if there are any. `log_index` is then their end."""
+    state: str = ""
+    """Identifies the state that they lead to, once this member has replayed them."""
+
+    @property
+    def needs_replay(self) -> bool:
+        return bool(self.pieces) and not (self.state or self.refusal)
 
     @property
     def digest(self) -> int:
         """0 without a backup, so that this member agrees with those that have no location."""
-        text = f"{self.name} {bool(self.refusal)}".encode()
+        text = f"{self.name} {bool(self.refusal)}{self.state or self.pieces}".encode()
         return int.from_bytes(hashlib.blake2b(text, digest_size=7).digest()) if self.name else 0
 
 
@@ -56,10 +65,12 @@ def decide_as_initial(initial: tuple[Member, ...], survey: Survey, offer: Offer)
         waits_for = f"{listed(with_data)} {WITH_DATA}"
     elif survey.silent:
         waits_for = listed([f"{url} ({why})" for url, why in sorted(survey.silent.items())])
-    elif not offer.refusal and (
+    elif not (offer.refusal or offer.needs_replay) and (
         names := sorted(it.member.label for it in others if it.agreed != offer.digest)
     ):
-        waits_for = f"{listed(names)} to find the same backup, with restore=True and an empty data directory"
+        replay = f"replay the log to the same state at index {offer.log_index}"
+        what = replay if offer.state else "find the same backup"
+        waits_for = f"{listed(names)} to {what}, with restore=True and an empty data directory"
     else:
         return Decision(initial_voters=initial, agreed=offer.digest)
     return Decision(waits_for=waits_for, agreed=offer.digest)

@@ -64,6 +64,14 @@ class BackupLobby(Lobby):
             return await self._as_usual()  # That cluster gives this member a new ID.
         else:
             decision = self._decide_as_initial(self._initial, survey, offer)
+        if offer.needs_replay and decision.initial_voters:
+            offer = await self._source.replay(offer)
+            if offer.needs_replay:
+                return Decision(waits_for=f"another attempt to replay the log after {offer.path}")
+            if self._initial and not offer.refusal:
+                return Decision(
+                    waits_for=f"all initial members to confirm the state at index {offer.log_index}"
+                )
         if offer.refusal and (decision.initial_voters or decision.is_unanimous):
             await asyncio.sleep(LINGER_SECONDS if survey.found else 0)
             raise DataDirError(f"{settings.data_dir} has no data, and bootstraps no cluster: {offer.refusal}")

@@ -38,6 +38,7 @@ from oarlock.node.rules import HandshakeParty, HistoryRelation, LossCause
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import Index, NodeId, Raft
 from oarlock.raft.log import RaftLog
+from oarlock.raft.types import Entry
 from oarlock.runtime.status import HistoryConflict, HistoryStatus, hexadecimal, history_conflict_advice
 from oarlock.storage.datadir import read_file, write_file
 from oarlock.storage.files import Files
@@ -152,8 +153,11 @@ def landmark_at(log: RaftLog, index: Index) -> Landmark | None:
         return None
     if index == log.base_index:
         return Landmark(index, term)
-    entry = log.entry(index)
-    return Landmark(index, term, crc32c.extend(entry.time & 0xFFFFFFFF, bytes(entry.data)) or 1)
+    return landmark_of(log.entry(index))
+
+
+def landmark_of(entry: Entry) -> Landmark:
+    return Landmark(entry.index, entry.term, crc32c.extend(entry.time & 0xFFFFFFFF, bytes(entry.data)) or 1)
 
 
 def _counterparts(log: RaftLog, committed: Iterable[Landmark]) -> Iterator[Landmark]:

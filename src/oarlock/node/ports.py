@@ -121,6 +121,9 @@ class BackupSource(Protocol):
     def watching(self) -> AbstractAsyncContextManager[None]:
         """Keep `offer` up to date in the background."""
 
+    async def replay(self, offer: Offer) -> Offer:
+        """Add the `state` or a `refusal` to an offer, or neither to be asked again. Raises `StorageError`."""
+
     async def restore(self, offer: Offer) -> bool:
         """Fill the data directory, or return False to be asked again. Raises `StorageError`."""
 

@@ -8,6 +8,7 @@ import shutil
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import redirect_stdout, suppress
+from datetime import datetime
 from functools import partial
 from itertools import count, takewhile
 from pathlib import Path
@@ -24,7 +25,7 @@ from oarlock.errors import OarlockError, StorageError, UsageError
 if TYPE_CHECKING:
     from oarlock.library.backup_file import Describe
     from oarlock.library.remote.client import RemoteAccess
-    from oarlock.raft.types import Snapshot
+    from oarlock.raft.types import Configuration, Snapshot
 
 Write = Callable[["Snapshot", Iterable[bytes], "Describe"], None]
 """Delivers a state, given its metadata, its data and its label. Every source ends in such a function."""
@@ -194,13 +195,16 @@ def _copy_backup(data_dir: Path, write: Write, timeout: float) -> int:
 
 
 @command("restore", short_help="Create a member's data directory from a backup.")
-@click.argument("file", type=PathOrUrl(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", type=PathOrUrl(exists=True, path_type=Path))
 @click.argument("data_dir", type=DIRECTORY, required=False)
 @click.option("--config", type=FILE, help="The member's file, with defaults for DATA_DIR and all options.")
 @click.option("--name", help="The name of this member.")
 @click.option("--initial-cluster", help="All members, as a=http://host:port,b=…")
 @click.option("--token", help="The cluster token that the program uses. [oarlock]")
-@click.option("--machine", metavar="MODULE:CLASS", help="The SqliteMachine, if FILE is a plain SQLite file.")
+@click.option(
+    "--machine", metavar="MODULE:CLASS", help="Your class, for a shipped log or a plain SQLite file."
+)
+@click.option("--until", metavar="TIME", help="For a location: stop at this time or log index.")
 @click.option("--accept-loss", is_flag=True, help="Restore it although it is known to lack data.")
 def _restore(
     file: Path | str,
@@ -210,41 +214,66 @@ def _restore(
     initial_cluster: str | None,
     token: str | None,
     machine: str | None,
+    until: str | None,
     accept_loss: bool,
 ) -> None:
     """Create DATA_DIR for one member of a new cluster, from the backup FILE, which may be a URL.
 
+    If FILE is the location of scheduled backups, the member gets the newest one, and the log that was shipped
+    since. The log of a class of objects needs that class in --machine.
+
     FILE can also be a plain SQLite file with the tables of the class in --machine. It is only read.
     """
-    from oarlock.library.backup.restore import plain_database, restore
+    from oarlock.library.backup.restore import open_location, plain_database, restore, restore_location
     from oarlock.library.backup.store import open_backup
     from oarlock.library.config_files import MemberFile, data_path, read_file
-    from oarlock.library.identity import initial_members
+    from oarlock.library.identity import BootstrapArguments, initial_members
+    from oarlock.library.named.state.structures import Structures
     from oarlock.ready.member import instantiate, load_machine
     from oarlock.ready.revocations import check_hosts
 
-    is_plain = plain_database(file) is not None
+    is_plain, store, point = plain_database(file) is not None, open_location(file), _point(until)
+    check: Callable[[Configuration], None] = lambda saved: None  # noqa: E731
     if config is not None:
         own = read_file(config, MemberFile)
         data_dir, name = data_dir or data_path(own.data_dir, config.parent), name or own.name
         machine = machine or own.machine
         if not (initial_cluster or is_plain):
-            check_hosts(config, own, open_backup(file).snapshot.configuration)
+            check = partial(check_hosts, config, own)
+            if store is None or not own.initial_cluster:
+                newest = store and store.catalog().newest()
+                check(
+                    (
+                        store.open(newest.name) if store and newest else open_backup(file)
+                    ).snapshot.configuration
+                )
         initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
     if data_dir is None or name is None or initial_cluster is None:
         raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
     token = "oarlock" if token is None else token
     with interruptible():
-        instance = instantiate(load_machine(machine)) if machine and is_plain else None
-        index = restore(
-            file,
-            data_dir,
-            name=name,
-            initial_cluster=initial_cluster,
-            cluster_token=token,
-            machine=instance,
-            accept_loss=accept_loss,
-        )
+        instance = instantiate(load_machine(machine)) if machine and (is_plain or store) else None
+        if store is None:
+            index = restore(
+                file,
+                data_dir,
+                name=name,
+                initial_cluster=initial_cluster,
+                cluster_token=token,
+                machine=instance,
+                until=point,
+                accept_loss=accept_loss,
+            )
+            content = f"the rows of {file}" if is_plain else f"the state up to index {index}"
+        else:
+            origin = BootstrapArguments.of(name, token, initial_cluster, None, None)
+            instance = Structures() if instance is None else instance
+            reached = restore_location(
+                store, data_dir, origin, instance, point, accept_loss=accept_loss, check=check
+            )
+            content = reached.summary
+            if reached.loss:
+                click.echo(f"Warning: {reached.loss}", err=True)
     if len(initial_members(initial_cluster, token)) > 1:
         advice = "Restore the others, then start them all."
     else:
@@ -252,8 +281,16 @@ def _restore(
             "Start this member, and let any others join it with empty directories. "
             "Do not restore them: each would become a cluster of its own."
         )
-    content = f"the rows of {file}" if is_plain else f"the state up to index {index}"
     click.echo(f"{data_dir} has {content}. {advice}")
+
+
+def _point(text: str | None) -> int | datetime | None:
+    from oarlock.library.past.points import Marker, parse_point
+
+    point = None if text is None else parse_point(text)
+    if isinstance(point, Marker):
+        raise UsageError(f"--until takes no marker here: give its index, {point.log_index}, or a time")
+    return point
 
 
 def warn_of(data_dir: Path, request: str, timeout: float) -> None:

@@ -65,14 +65,19 @@ class Catalog:
     def newest_of(self, *histories: int) -> Listed | None:
         return max((each for each in self._lasts if each.history in histories), default=None)
 
+    def all_of(self, *histories: int) -> list[Listed]:
+        """Return the backups of some histories, or else of all, the oldest first."""
+        return sorted(
+            each for key in {*histories} or self._histories for each in self._histories.get(key, ())
+        )
+
     def ends(self) -> list[Listed]:
         """Return the first and the last backup of each history, the newest first."""
         return sorted({*self._lasts, *(each[0] for each in self._histories.values())}, reverse=True)
 
     def before(self, backup: Listed, provisional: Collection[int] = ()) -> list[Listed]:
         """Return the earlier backups of the same history, also under provisional IDs, the newest first."""
-        own = (each for key in {backup.history, *provisional} for each in self._histories.get(key, ()))
-        return sorted((each for each in own if each < backup), reverse=True)
+        return [each for each in reversed(self.all_of(backup.history, *provisional)) if each < backup]
 
     def next_of(self, history: int, bootstrapped: int, log_index: int, date: str) -> Listed:
         """Name a new backup, given its cluster's present history ID and the one from its bootstrap."""

@@ -5,8 +5,10 @@ from __future__ import annotations
 import errno
 import os
 import re
+import secrets
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
+from copy import copy
 from pathlib import Path
 from typing import Any, Protocol
 from urllib.parse import quote, unquote
@@ -104,7 +106,7 @@ def _without_secrets_of(location: str, text: str) -> str:
 
 
 class Place(Protocol):
-    """A flat set of files. The methods raise whatever their driver does."""
+    """The files in one folder. The methods raise whatever their driver does."""
 
     def names(self) -> list[str]:
         """List the files, never from a cache."""
@@ -116,10 +118,19 @@ class Place(Protocol):
     def create(self, name: str, size: int) -> AbstractContextManager[Append]:
         """Write a file of about this size durably. After a failure, a part of it may exist."""
 
+    def put(self, name: str, data: bytes) -> None:
+        """Write a small file durably and atomically. A failure may leave `NAME.RANDOM.tmp`."""
+
     def rename(self, name: str, new_name: str) -> None:
         """Give a file a new name, atomically. It may keep the old one as well."""
 
     def remove(self, name: str) -> None: ...
+
+    def folder(self, name: str) -> Place:
+        """Return the files in a folder, which is created with the first. It shares this connection."""
+
+    def remove_if_empty(self) -> None:
+        """Remove this folder, unless it has files."""
 
     def close(self) -> None:
         """Disconnect, so that a call in another thread fails, if the driver allows. This does not block."""
@@ -128,6 +139,18 @@ class Place(Protocol):
 def place_at(location: str) -> Place:
     """Return the place for a result of `resolved`. This may connect to it."""
     return _Url(location) if is_url(location) else _Directory(Path(location))
+
+
+def _put_and_rename(place: Place, name: str, data: bytes) -> None:
+    temporary = f"{name}.{secrets.token_hex(8)}.tmp"
+    try:
+        with place.create(temporary, len(data)) as append:
+            append(data)
+        place.rename(temporary, name)
+    except Exception:
+        with suppress(Exception):  # Otherwise, each attempt on a full disk would leave a file.
+            place.remove(temporary)
+        raise
 
 
 class _Directory:
@@ -172,12 +195,22 @@ class _Directory:
         finally:
             file.close()
 
+    def put(self, name: str, data: bytes) -> None:
+        _put_and_rename(self, name, data)
+
     def rename(self, name: str, new_name: str) -> None:
         self._files.rename(self._path / name, self._path / new_name)
         self._files.sync_dir(self._path)
 
     def remove(self, name: str) -> None:
         self._files.remove(self._path / name)
+
+    def folder(self, name: str) -> Place:
+        return _Directory(self._path / name)
+
+    def remove_if_empty(self) -> None:
+        with suppress(OSError):
+            self._path.rmdir()
 
     def close(self) -> None:
         """Nothing stays open between two calls."""
@@ -248,6 +281,12 @@ class _Url:
                     file.closed = True
                 raise
 
+    def put(self, name: str, data: bytes) -> None:
+        if self._is_s3fs:  # An object only appears once it is complete, so one request is enough.
+            self._system.pipe_file(self._path(name), data)
+        else:
+            _put_and_rename(self, name, data)
+
     def rename(self, name: str, new_name: str) -> None:
         if self._is_s3fs and self.size(name) <= _COPY_BYTES_MAX:
             # s3fs would copy a large file in parts, which some servers cannot do.
@@ -258,6 +297,16 @@ class _Url:
 
     def remove(self, name: str) -> None:
         self._system.rm_file(self._path(name))
+
+    def folder(self, name: str) -> Place:
+        inner = copy(self)
+        inner._root = self._path(name)
+        return inner
+
+    def remove_if_empty(self) -> None:
+        if not (self._has_buckets or self.names()):  # In a bucket, a folder ends with its last file.
+            with suppress(OSError):
+                self._system.rmdir(self._root)
 
     def close(self) -> None:
         if self._is_s3fs:

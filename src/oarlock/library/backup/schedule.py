@@ -13,23 +13,27 @@ import logging
 import math
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
+from pathlib import Path
 
 import msgspec
 
 from oarlock.errors import Busy, StorageError
 from oarlock.host.clock import monotonic
+from oarlock.host.concurrency.background import EXIT_SECONDS, allow_at_exit
 from oarlock.library.backup.catalog import Catalog, Listed
 from oarlock.library.backup.places import StoreFailure
 from oarlock.library.backup.restore import describe_incomplete
 from oarlock.library.backup.settings import Backups
 from oarlock.library.backup.sharing import Sharing
+from oarlock.library.backup.shipper import LogShipper
 from oarlock.library.backup.sites import Site
 from oarlock.library.backup.store import BackupStore
 from oarlock.library.backup_file import BackupFile
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
+from oarlock.library.in_thread import in_thread
 from oarlock.machine.versions import BUILT_IN
 from oarlock.node.history import landmark_at, logged_id
 from oarlock.node.rules import State
@@ -39,6 +43,7 @@ from oarlock.runtime.peer_messages import send, subscribe
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.status import BackupStatus
 from oarlock.storage.snapshot_file import Label
+from oarlock.storage.snapshots import snapshot_name
 
 _log = logging.getLogger("oarlock.library")
 
@@ -58,6 +63,8 @@ GRACE_SECONDS_MIN, _GRACE_SECONDS_MAX = 10.0, 3600.0
 """A backup may take one period, within these limits, before it is overdue."""
 _HISTORY_SECONDS = 5.0
 """How long a backup waits for the history ID, which a cluster usually gets in a moment."""
+STOP_SECONDS = 5.0
+"""How long a stop waits for the rest of the log, and before that for a backup which the log needs."""
 _SKEW_SECONDS = 60.0
 _DATE = "%Y%m%dT%H%M%SZ"
 
@@ -74,7 +81,7 @@ class Found(msgspec.Struct, frozen=True, tag="backup-found"):
 
 
 class BackupSchedule:
-    """One member's part in the scheduled backups.
+    """One member's part in the scheduled backups. Create it before the member applies its first entry.
 
     Args:
         take_snapshot: Returns a snapshot with every command that was acknowledged before the call. If its
@@ -87,15 +94,18 @@ class BackupSchedule:
         machine: CheckedMachine,
         settings: Backups,
         origin: BootstrapArguments,
+        data_dir: Path,
         take_snapshot: Callable[[bool], Awaitable[BackupFile]],
     ) -> None:
         self._runtime = runtime
         self._machine = machine
         self._settings = settings
         self._origin = origin
+        self._data_dir = data_dir
         self._take_snapshot = take_snapshot
         self._store = BackupStore(str(settings.location))
-        self._tick = max(min(_TICK_SECONDS, settings.every / 10), _TICK_SECONDS_MIN)
+        self._shortest = min(settings.every, settings.log_every or math.inf)
+        self._tick = max(min(_TICK_SECONDS, self._shortest / 10), _TICK_SECONDS_MIN)
         self._catalog = Catalog(())
         self._newest: Listed | None = None
         """This history's newest backup, unless a restore would not get this cluster's state from it."""
@@ -120,6 +130,11 @@ class BackupSchedule:
         """The listing that `_site_conflict` is about."""
         self._site_conflict = ""
         subscribe(runtime, Writing | Found, self._hear)
+        self._shipper: LogShipper | None = None
+        if settings.log_every is not None:
+            location = str(settings.location)
+            self._shipper = LogShipper(runtime, machine, location, settings.log_every, lambda: self._newest)
+            allow_at_exit(EXIT_SECONDS + 2 * STOP_SECONDS)
 
     def _hear(self, sender: NodeId, message: Writing | Found) -> None:
         if isinstance(message, Found):
@@ -129,13 +144,17 @@ class BackupSchedule:
             self._heard_at = monotonic()
 
     def status(self) -> BackupStatus:
+        shipper = self._shipper
         return BackupStatus(
             location=self._store.name,
             newest="" if self._newest is None else self._newest.name,
             overdue=self._unprotected(),
             writing=self._is_writing,
-            problem=self._mistake or self._problem or self._unpruned,
-            conflict=self._conflict,
+            problem=self._mistake
+            or self._problem
+            or (shipper.describe() if shipper else "")
+            or self._unpruned,
+            conflict=self._conflict or (shipper.conflict if shipper else ""),
         )
 
     def _unprotected(self) -> float:
@@ -143,7 +162,7 @@ class BackupSchedule:
         since = self._misplaced_since
         if self._failed_at >= self._failing_since + FAILURE_SECONDS:
             since = min(since, self._failing_since)
-        return max(self._overdue(), monotonic() - since)
+        return max(self._overdue(), monotonic() - since, self._shipper.overdue() if self._shipper else 0.0)
 
     def _overdue(self) -> float:
         grace = min(max(self._settings.every, GRACE_SECONDS_MIN), _GRACE_SECONDS_MAX)
@@ -154,6 +173,8 @@ class BackupSchedule:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._work())
+                if self._shipper is not None:
+                    tasks.create_task(self._shipper.run(self._tick))
                 while True:  # Unlike `_work`, this loop keeps running even if the store hangs.
                     self._note_if_due()
                     self._log_change()
@@ -163,11 +184,58 @@ class BackupSchedule:
         finally:
             self._store.close()
 
+    async def before_stop(self) -> None:
+        """Write a backup if the rest of the log would continue none. `run` has to have ended."""
+        if self._shipper is not None and self._runtime.is_running:
+            await self._at_stop(self._write_last_backup(self._shipper))
+
+    async def after_stop(self) -> None:
+        """Ship the rest of the log, once the member acknowledges nothing more."""
+        if self._shipper is not None:
+            await self._at_stop(self._shipper.ship())
+            self._shipper.close()
+
+    async def _at_stop(self, work: Awaitable[None]) -> None:
+        try:
+            async with asyncio.timeout(STOP_SECONDS):
+                await work
+        except Exception as error:
+            cause = str(error) or f"it takes more than {STOP_SECONDS:.0f} s"
+            _log.warning("stopping, although %s may lack the latest writes: %s", self._store.name, cause)
+        finally:
+            self._store.close()
+
+    async def _write_last_backup(self, shipper: LogShipper) -> None:
+        runtime, machine = self._runtime, self._machine
+        self._note_if_due()
+        if (self._newest is None and self._due_since is not None) or shipper.needs_backup:
+            await self._look()
+        if shipper.has_hole:
+            await shipper.ship()
+        is_needed = shipper.needs_backup or (self._newest is None and self._due_since is not None)
+        # Without a barrier, this member's state may be older than the last backup, which would be a conflict.
+        last = self._catalog.newest_of(self._history())
+        is_recent = runtime.applied_index >= max(shipper.gap, last.log_index if last else 0)
+        is_fit = (
+            machine.is_verified and machine.tracker.may_snapshot and not machine.adapter.backend.provisional
+        )
+        if is_needed and is_recent and is_fit and (runtime.leader_id or self._is_survivor()):
+            await self._write(self._last_snapshot)
+            if self._newest is None:  # Another member was faster.
+                await self._look()
+
+    async def _last_snapshot(self, salvages: bool) -> BackupFile:
+        index = (await self._runtime.write_snapshot()).snapshot.index
+        return await in_thread(BackupFile.at, self._data_dir / "snapshots" / snapshot_name(index))
+
     def _log_change(self) -> None:
         was_unprotected, self._is_unprotected = self._is_unprotected, bool(self._unprotected())
         has_logged_cause = self._conflict or self._mistake or self._problem
         if self._is_unprotected and not (was_unprotected or has_logged_cause):
-            _log.warning("a backup is overdue: it is still being written, or no member can take it")
+            late = self._shipper.describe() if self._shipper and not self._overdue() else ""
+            _log.warning(
+                "%s", late or "a backup is overdue: it is still being written, or no member can take it"
+            )
         elif was_unprotected and not self._is_unprotected:
             _log.warning("the backups in %s are in order again", self._store.name)
 
@@ -180,8 +248,12 @@ class BackupSchedule:
         # state, whose backup would turn off the restore of the real one.
         if self._machine.tracker.is_in_force and not self._is_stranger:
             changes.append(adapter.replaced_at)
-        has_changed = max(changes, default=0) > self._covered
-        if not has_changed or monotonic() < self._written_at + self._settings.every:
+        has_changed, period = max(changes, default=0) > self._covered, self._settings.every
+        if self._shipper is not None:
+            self._shipper.update()
+            if self._shipper.needs_backup:
+                has_changed, period = True, self._shortest
+        if not has_changed or monotonic() < self._written_at + period:
             self._due_since = None
         elif self._due_since is None:
             self._due_since = monotonic()
@@ -209,7 +281,7 @@ class BackupSchedule:
         """Write a backup if it is this member's turn. A failure counts until any member has written one."""
         if self._has_turn():
             try:
-                await self._write()
+                await self._write(self._take_snapshot)
                 self._write_pause = 0.0
             except Exception as error:
                 self._note_failure(error)
@@ -366,19 +438,28 @@ class BackupSchedule:
         self._newest, self._content = newest, content
         self._note_if_due()
 
-    async def _write(self) -> None:
-        self._is_writing = True
+    def _is_survivor(self) -> bool:
+        """Whether a member without a leader may have the only copy of the last writes.
+
+        Once its cluster has been restored or recovered, it is a leftover, whose backup would conflict.
+        """
+        return self._newest is not None or self._catalog.newest() is None
+
+    async def _write(self, take_snapshot: Callable[[bool], Awaitable[BackupFile]]) -> None:
+        self._is_writing, shipper = True, self._shipper
         send(self._runtime, Writing(), self._runtime.others)
         try:
             if not (history := self._history()):
                 raise Busy("no backup is written until a majority of the members has formed the cluster")
-            # A survivor has the only copy of the last writes. But once its cluster has been restored or
-            # recovered, it is a leftover, whose backup would only cause a conflict.
-            is_survivor = self._newest is not None or self._catalog.newest() is None
             counterpart = await self._counterpart()  # The snapshot may compact that entry.
-            source = await self._take_snapshot(is_survivor and not self._runtime.leader_id)
+            with shipper.keeping_entries() if shipper else nullcontext():
+                source = await take_snapshot(self._is_survivor() and not self._runtime.leader_id)
+                # By this landmark, a restore knows the pieces that continue the backup.
+                if shipper and (last := shipper.landmark(source.snapshot.index)):
+                    counterpart.append((last.index, last.term, last.checksum))
             ours, theirs = source.footer.stored, self._content
-            if theirs is not None and (ours.size, ours.checksum) == (theirs.size, theirs.checksum):
+            is_same = theirs is not None and (ours.size, ours.checksum) == (theirs.size, theirs.checksum)
+            if is_same and not (shipper and shipper.needs_backup):
                 self._covered = source.snapshot.index  # Loading a snapshot has looked like a change.
                 self._note_if_due()
             else:

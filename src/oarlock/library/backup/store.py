@@ -1,4 +1,4 @@
-"""`BackupStore`: lists, adds and prunes the backups at a location, away from the member's event loop."""
+"""`BackupStore`: lists, adds and prunes the backups and pieces at a location, away from the event loop."""
 
 from __future__ import annotations
 
@@ -17,6 +17,16 @@ from oarlock.errors import StorageError
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.threads import start_thread
 from oarlock.library.backup.catalog import Catalog, Listed
+from oarlock.library.backup.pieces import (
+    DamagedPiece,
+    ListedPiece,
+    Piece,
+    decode_piece,
+    encode_piece,
+    folder_of,
+    parse_piece,
+    with_folders,
+)
 from oarlock.library.backup.places import Place, StoreFailure, is_url, resolved, shown
 from oarlock.library.backup.sites import Site
 from oarlock.library.backup.store_thread import StoreThread
@@ -33,6 +43,8 @@ _MARGIN = 4
 """After a success, the limit is this multiple of the slowest step, or else the usual one."""
 _RECONNECT_SECONDS = 5.0
 """How long a driver is kept after a failure. Some never reconnect, or read their credentials only once."""
+_PIECE_BYTES_MAX = 1 << 30
+"""A piece is read into memory. Members write far smaller ones."""
 _UNFINISHED = re.compile(r"unfinished-([0-9a-f]{1,16})-([0-9a-f]{1,16})-[0-9a-f]{16}\.tmp")
 """The name of an upload, with the IDs of its history and its member."""
 
@@ -216,6 +228,7 @@ class BackupStore:
         obsolete = catalog.obsolete(new, keep, provisional)
         self._remove(each.name for each in obsolete if each in self._footers and each != spared)
         self._remove(_unfinished(before, new.history))
+        self._prune_pieces(new, provisional)
         if fork is not None:
             raise StorageError(
                 f"{self.path_of(fork.name)} has entries that this cluster lacks: it has gone back to older "
@@ -255,6 +268,47 @@ class BackupStore:
         for name in names:
             self._thread.run(f"delete {name}", partial(_remove, name))
 
+    # ---- The shipped log
+
+    def add_piece(self, listed: ListedPiece, piece: Piece) -> None:
+        data = encode_piece(piece)
+        self._thread.run("ship the log", lambda place: place.folder(listed.folder).put(listed.name, data))
+
+    def pieces_after(self, backup: Listed) -> list[ListedPiece]:
+        """Return the pieces with later entries than a backup, in order.
+
+        Any folder of its history may have some, because the log is also shipped while a backup is written.
+        """
+        folders = map(folder_of, with_folders(self.catalog(), backup.history))
+        found = (each for folder in folders for name, each in self._files_in(folder) if name == each.name)
+        return sorted(each for each in found if each.last > backup.log_index)
+
+    def _files_in(self, folder: str) -> list[tuple[str, ListedPiece]]:
+        """Return the names of the pieces in a folder, and of their unfinished uploads."""
+        names = self._thread.run(f"list {folder}", lambda place: place.folder(folder).names())
+        return [(name, listed) for name in names if (listed := parse_piece(folder, name))]
+
+    def read_piece(self, history: int, listed: ListedPiece) -> Piece:
+        """Raises `DamagedPiece`, or `IncompatibleCode` for the format of a later release."""
+        reader = _Reader(self._thread, listed.path)
+        if not 0 < (size := reader.size()) <= _PIECE_BYTES_MAX:
+            raise DamagedPiece(f"{listed.path} is damaged")
+        return decode_piece(reader.read(0, size), listed, history)
+
+    def _prune_pieces(self, new: Listed, provisional: Collection[int]) -> None:
+        """Empty the folders whose backups are gone, but spare what continues the next backup."""
+        catalog = self.catalog()
+        backups = catalog.all_of(new.history, *provisional)
+        if new not in backups or catalog.overtaken(new.history):
+            return
+        for gone in with_folders(catalog, new.history, *provisional):
+            if gone not in backups and gone < new:
+                folder, covered = folder_of(gone), min(each.log_index for each in backups if each > gone)
+                self._remove(
+                    f"{folder}/{name}" for name, each in self._files_in(folder) if each.last <= covered
+                )
+                self._thread.run(f"delete {folder}", partial(_remove_folder, folder))
+
 
 class _Reader:
     """As much of a `File` as reading a backup takes."""
@@ -288,6 +342,10 @@ def _upload(thread: StoreThread, name: str, source: BackupFile, label: Label, pl
 def _remove(name: str, place: Place) -> None:
     with suppress(FileNotFoundError):
         place.remove(name)
+
+
+def _remove_folder(name: str, place: Place) -> None:
+    place.folder(name).remove_if_empty()
 
 
 def _is_incomplete(footer: Footer | None) -> bool:

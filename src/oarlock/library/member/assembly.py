@@ -235,7 +235,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         backups = None
         if self.backups and self.data_dir:
             has_file = isinstance(self.certificates.cert_file, Credentials)
-            backups = StoreSource(self.backups, origin, self.data_dir, has_file)
+            backups = StoreSource(self.backups, origin, self.data_dir, machine, has_file)
         environment = Environment(
             log_options=lambda: {"rereads": rereads},
             make_transport=partial(self._make_transport, ssl_server, ssl_client),

@@ -173,6 +173,7 @@ class LocalAccess(MemberAccess):
             parts.callback(self._machine.unguard)
             data_dir = self._assembly.data_dir
             parts.callback(Watchdog(self._machine).close)
+            after_stop = await parts.enter_async_context(AsyncExitStack())
             try:
                 runtime, listen_for_monitors = await self._open(parts)
             except DataLost:
@@ -184,6 +185,10 @@ class LocalAccess(MemberAccess):
             FailureLog(self._machine, lambda: self._components.machine.replay.last).attach()
             runtime.startup.require(Step.OPEN, lambda: self._runtime is not None)
             components = self._components
+            schedule = None
+            if (backups := self._assembly.backups) is not None and data_dir is not None:
+                take, origin = partial(self._snapshot_file, data_dir), self._assembly.origin
+                schedule = BackupSchedule(runtime, components.machine, backups, origin, data_dir, take)
             await components.start(
                 runtime,
                 parts,
@@ -202,12 +207,11 @@ class LocalAccess(MemberAccess):
             await listen_for_monitors()
             if components.service is not None:
                 await components.service.listen(parts)
+            if schedule is not None:
+                after_stop.push_async_callback(schedule.after_stop)
+                parts.push_async_callback(schedule.before_stop)
             parts.push_async_callback(components.builds.before_stop)
-            if self._assembly.backups is not None and data_dir is not None:
-                take = partial(self._snapshot_file, data_dir)
-                schedule = BackupSchedule(
-                    runtime, components.machine, self._assembly.backups, self._assembly.origin, take
-                )
+            if schedule is not None:
                 components.backup_status = schedule.status
                 components.tasks.spawn(schedule.run)
             self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)

@@ -34,7 +34,7 @@ from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.backends.bytes import apply_inline
 from oarlock.machine.built_in.tenure import runs_application
 from oarlock.machine.snapshots.cursor import Chunks
-from oarlock.machine.versions import SWITCH, VERSION_MAX
+from oarlock.machine.versions import SWITCH
 from oarlock.raft.membership import decode_configuration
 from oarlock.raft.types import COMMAND, CONFIGURATION, NO_SNAPSHOT, Entry, Snapshot
 from oarlock.runtime.proposals import TAG_BYTES
@@ -118,12 +118,9 @@ class Past:
             if not path.exists():
                 return None
             stored = path.read_bytes().decode(errors="replace")
-        from oarlock.sqlite.machine import SqliteMachine
+        from oarlock.sqlite.stand_in import stand_in
 
-        class Database(SqliteMachine, version=VERSION_MAX):
-            schema = stored
-
-        return Database
+        return stand_in(stored)
 
     def load(self, adapter: MachineAdapter, until: int | None) -> Snapshot:
         """Install the last snapshot, of all or up to an index. Do nothing if there is none."""
