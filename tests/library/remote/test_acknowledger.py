@@ -13,7 +13,17 @@ from oarlock.library.remote import acknowledger
 from oarlock.library.remote.acknowledger import LARGE_BYTES, Acknowledger
 from oarlock.library.serving import connection, listener
 from oarlock.machine.adapter import MachineAdapter
-from oarlock.machine.built_in.sessions import ALL_OUTCOMES_BYTES_MAX, SESSIONS_MAX, Refused, encode_open
+from oarlock.machine.built_in.extensions import LOCKS
+from oarlock.machine.built_in.lock_table import LockTable
+from oarlock.machine.built_in.sessions import (
+    ACKNOWLEDGMENT,
+    ALL_OUTCOMES_BYTES_MAX,
+    SESSIONS_MAX,
+    Refused,
+    encode_open,
+)
+from oarlock.machine.execution.on_leader.executor import Batch, RunningCommand
+from oarlock.machine.values.calls import decode_call, encode_call, encode_in_session
 from tests.polling import PATIENCE, eventually, until
 
 
@@ -136,3 +146,12 @@ async def test_expired_sessions_do_not_keep_the_last_host_from_opening_one(membe
         return True
 
     await eventually(opens)
+
+
+def test_an_acknowledgment_is_no_caller_whom_a_slow_command_keeps_waiting():
+    executor = MachineAdapter(SqliteShop()).executor
+    slow = encode_call(SqliteShop.export, (1,), {}, session=1, serial=1, lowest=1)
+    executor.current = RunningCommand(Batch([]), 0, decode_call(slow), slow, 0)
+    release = encode_call(LockTable.release, ("report", ""), {}, prefix=LOCKS)
+    assert not executor.delays_others([slow, encode_in_session(ACKNOWLEDGMENT, 1, 2, 2)])
+    assert executor.delays_others([slow, encode_in_session(release, 1, 2, 2)])

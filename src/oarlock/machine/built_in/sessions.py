@@ -48,7 +48,7 @@ from oarlock.errors import Busy, OarlockError, SessionExpired, UsageError, invar
 from oarlock.machine.encoding.unordered_checksum import unordered
 from oarlock.machine.error_texts import command_failure
 from oarlock.machine.levels import Since
-from oarlock.machine.values.calls import Call, encode_decoded
+from oarlock.machine.values.calls import Call, decode_call, encode_decoded
 
 SESSIONS_MAX = 10_000
 """Maximum number of open sessions."""
@@ -91,6 +91,7 @@ ACKNOWLEDGMENT = _encode(("oarlock/locks.release", ("oarlock/acknowledgment", ""
 
 It releases a lock that nobody has, so every class and every release knows it.
 """
+_ACKNOWLEDGING = decode_call(ACKNOWLEDGMENT)
 
 # Kinds of outcomes. These values are stored, so they never change.
 VALUE = 0
@@ -120,6 +121,13 @@ def encode_keep_alive(session: int) -> bytes:
 def encode_close(session: int) -> bytes:
     """Encode a command that closes a session. The result is None, even if the session does not exist."""
     return encode_decoded(Call(CLOSE, session=session))
+
+
+def is_upkeep(call: Call) -> bool:
+    """Whether a call only renews a session, closes it, or acknowledges its results."""
+    if call.name == _ACKNOWLEDGING.name:
+        return call.arguments == _ACKNOWLEDGING.arguments
+    return call.name in (KEEP_ALIVE, CLOSE)
 
 
 def checksum_of(call: Call) -> int:

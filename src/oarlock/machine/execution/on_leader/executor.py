@@ -31,6 +31,7 @@ from oarlock.machine.built_in.sessions import (
     Outcome,
     Sessions,
     encode_keep_alive,
+    is_upkeep,
 )
 from oarlock.machine.built_in.tenure import BEGIN_TENURE, runs_application
 from oarlock.machine.clock import CommandClock
@@ -281,14 +282,14 @@ class Executor:
     def delays_others(self, waiting: Iterable[bytes]) -> bool:
         """Whether anybody else waits for the running command, given all calls from the start of its batch.
 
-        Its own retries do not count, nor does the end of a session, which its caller may have given up.
+        Its own retries do not count, nor does the upkeep of a session, whose caller may have given up.
         """
         if (current := self.current) is None:
             return False
         own = current.call.session, current.call.serial
         for place, call in enumerate(map(_call_in, waiting)):
             is_own = place == current.place or (call.session and (call.session, call.serial) == own)
-            if not is_own and call.name not in (CLOSE, KEEP_ALIVE):
+            if not is_own and not is_upkeep(call):
                 return True
         return False
 
