@@ -55,7 +55,8 @@ async def test_the_leader_refuses_only_the_arguments_that_it_would_misread(
 ) -> None:
     # The caller's member may have checked a call before the leader was restarted.
     monkeypatch.setattr(PeerCode, "check", lambda peers, call: call)
-    leader, caller = await cluster.start(New, "a", "ab", priority=9), await cluster.start(Old, "b", "ab")
+    leader = await cluster.start(New, "a", "ab", priority=9, build=False)
+    caller = await cluster.start(Old, "b", "ab", build=False)
     await until_started([leader, caller])
 
     async def outcome_of(*call: Any) -> Any:
