@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.sim import storm
 from tests.library.deployment import test_deployment
 from tests.library.deployment.test_deployment import Shops
 from tests.library.deployment.test_long_logs import crash
@@ -52,6 +53,12 @@ class LaterTill(CentsTill, version=3):
     pass
 
 
+class TakesCents(CentsTill, version=2):
+    @oarlock.command
+    def pay(self, cents: int) -> None:
+        self.db.execute("insert into payments values (?)", (cents,))
+
+
 def in_force(shops: Shops) -> set[str]:
     return {each.status().machine.build.in_force for each in shops.values()}
 
@@ -77,6 +84,22 @@ async def test_a_new_version_only_meets_its_own_tables(shops: Shops) -> None:
     await pay_everywhere(shops, paid)
     await shops["a"].submit(CentsTill.clear)  # The member with the old class has no say.
     assert await shops["c"].query(Till.euros) == 0
+
+
+async def test_an_argument_with_a_new_meaning_does_not_reach_the_other_version(shops: Shops) -> None:
+    await shops.start("abc", Till, build=None)
+    await shops.deploy("a", TakesCents, build=None)
+    with pytest.raises(oarlock.WrongVersion, match="would take the argument 'cents' as 'euros'"):
+        await shops["a"].submit(TakesCents.pay, 100)
+    await shops.deploy("b", TakesCents, build=None)
+    with pytest.raises(oarlock.WrongVersion, match="would take the argument 'euros' as 'cents'"):
+        await shops["c"].submit(Till.pay, 1)
+    assert await shops["c"].query(Till.euros) == 0
+
+
+def test_storm_warns_of_an_argument_with_a_new_meaning(recwarn: pytest.WarningsRecorder) -> None:
+    storm(Till, upgrade_to=TakesCents, commands=[TakesCents.clear], seeds=[1], seconds=0.2, members=3)
+    assert any("would take the argument" in str(each.message) for each in recwarn)
 
 
 async def test_the_first_build_can_come_with_a_new_version(shops: Shops) -> None:

@@ -177,7 +177,7 @@ class Deployment:
         own = self._tracker.own
         if difference := self._tracker.difference(tenure):
             _log.info("the build in force differs from this member's in %s", difference)
-        elif own.is_automatic and tenure.build == own.name:
+        elif (own.is_automatic or own.is_of_version) and tenure.build == own.name:
             _log.info("this member's build is in force")
         else:
             _log.info("%s is in force, and this member runs %s", describe(tenure.build), describe(own.name))

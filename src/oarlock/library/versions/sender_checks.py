@@ -87,11 +87,19 @@ class SenderChecks:
         for each in mismatches(encode_value(call.arguments), ours, theirs):
             if each.problem is Problem.MISREAD:
                 raise WrongVersion(f"{each.text}. Complete the deployment, or roll it back")
-        for name, meant in zip(ours[0].names, theirs[0].names[: len(call.arguments)], strict=False):
+        self.check_names(member, call.name, len(call.arguments))
+
+    def check_names(self, member: NodeId, command: str, count: int | None = None) -> None:
+        """Raise `WrongVersion` if one of a command's first `count` parameters may have a new meaning."""
+        own = self._machine.schema
+        ours, theirs = own.parameters.get(command), self._schemas.get(member, own).parameters.get(command)
+        if not (ours and theirs):
+            return
+        for name, meant in zip(ours[0].names, theirs[0].names[:count], strict=False):
             # With the same code around it, a parameter with another name has only been renamed.
-            if name != meant and self._has_other_body(member, call.name):
+            if name != meant and self._has_other_body(member, command):
                 raise WrongVersion(
-                    f"{call.name} was edited, and would take the argument {meant!r} as {name!r}. Complete "
+                    f"{command} was edited, and would take the argument {meant!r} as {name!r}. Complete "
                     "the deployment, or roll it back"
                 )
 
@@ -116,6 +124,8 @@ class SenderChecks:
         proposer = self._schemas.get(member, own)
         result = readable_result(name, result, proposer, own)
         if forwarder:
+            if not self._machine.extensions.tenure.has_one_code:  # With a named build, the caller only warns.
+                self.check_names(forwarder, name)
             result = readable_result(name, result, self._schemas.get(forwarder, own), own, proposer)
         return result
 

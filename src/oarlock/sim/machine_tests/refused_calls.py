@@ -20,7 +20,7 @@ from oarlock.library.methods import Methods
 from oarlock.library.remote.messages import decode_schema, encode
 from oarlock.library.remote.schema_guard import SchemaGuard
 from oarlock.library.versions import code_rules
-from oarlock.library.versions.code_identity import checksums_of, survey_code
+from oarlock.library.versions.code_identity import Survey, checksums_of, survey_code
 from oarlock.library.versions.sender_checks import CodeReport, SenderChecks, readable_result
 from oarlock.library.versions.validation import validation_in
 from oarlock.machine.adapter import MachineAdapter
@@ -97,7 +97,7 @@ def refused_calls(
             adapter.extensions.enable(LEVEL)
         for label, caller, other in ((_NEW, after, before), (_OLD, before, after)):
             way = (
-                _Forwarding(label, caller, other)
+                _Forwarding(label, caller, other, is_automatic)
                 if forwards
                 else _Sharing(label, caller, other, is_automatic)
             )
@@ -192,6 +192,14 @@ class _Way(ABC):
                 return f"a result like {show(value)} {_raises(error)}"
         return "" if values else "the result has another type, for which `storm` cannot draw values."
 
+    def _checks_of_leader(self, ours: Survey, theirs: Survey) -> SenderChecks:
+        """Return the checks of a leader with the other class, which knows the caller's."""
+        checks = SenderChecks(self._other, theirs.code, theirs.bodies)
+        report = CodeReport(0, 0, ours.code.whole, ours.code.python, False, bodies=ours.bodies)
+        schemas = {_OTHER: self._announced}
+        checks.learn(schemas, {_OTHER: report}, code_rules.differing_commands(self._other.schema, schemas))
+        return checks
+
     def _call_problem(
         self, name: str, target: _Target, own: list[tuple[Any, ...]], rng: random.Random
     ) -> str:
@@ -220,8 +228,11 @@ class _Way(ABC):
 class _Forwarding(_Way):
     """The caller's member stands by, and forwards its commands and queries."""
 
-    def __init__(self, label: str, caller: MachineAdapter, other: MachineAdapter) -> None:
+    def __init__(self, label: str, caller: MachineAdapter, other: MachineAdapter, is_automatic: bool) -> None:
         super().__init__(label, caller, other)
+        self._leader = None
+        if is_automatic and other.executor is not None:
+            self._leader = self._checks_of_leader(survey_code(caller), survey_code(other))
         self._guard, self._queries = SchemaGuard(0, caller.commands.describe), Methods(other)
         self._parameters = replace(self._heard, results={})
         """What `_send` goes by. A result is `_receive`'s business, and has another remedy."""
@@ -231,6 +242,8 @@ class _Forwarding(_Way):
         try:
             if target.is_command:
                 self._other.commands.admit(data, self._other.code_version)
+                if self._leader is not None:
+                    self._leader.check_names(_OTHER, decode_call(data).name)
             else:
                 self._queries.prepare_query(data)
         except UsageError as error:
@@ -256,10 +269,7 @@ class _Sharing(_Way):
             is_automatic and other.executor is None and not (caller.can_snapshot and other.can_snapshot)
         )
         self._edited = ours.code.edited(theirs.code) if refuses_edits else []
-        self._leader = SenderChecks(other, theirs.code, theirs.bodies)
-        report = CodeReport(0, 0, ours.code.whole, ours.code.python, False, bodies=ours.bodies)
-        schemas = {_OTHER: self._announced}
-        self._leader.learn(schemas, {_OTHER: report}, code_rules.differing_commands(other.schema, schemas))
+        self._leader = self._checks_of_leader(ours, theirs)
 
     def _travels(self, target: _Target) -> bool:
         return target.is_command
