@@ -68,7 +68,7 @@ class Switch:
             await self._submit(self._tracker.stamp(encode_switch(own.code_version)))
 
     async def _submit(self, command: bytes) -> None:
-        await self._runtime.submit(command, None, _PROPOSAL_SECONDS)
+        await self._frontend.features.log_step(command, _PROPOSAL_SECONDS)
         self._tracker.on_change()
 
     async def _adopt_builds(self) -> None:

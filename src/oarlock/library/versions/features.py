@@ -183,7 +183,23 @@ class Features:
             )
         elif version > machine.version:
             with suppress(WrongVersion):  # The upgrade of a database has failed, which the leader reports.
-                await self._runtime.submit(self._rollout.stamp(encode_switch(version)))
+                await self.log_step(self._rollout.stamp(encode_switch(version)))
+
+    async def log_step(self, command: bytes, timeout: float | None = None) -> None:
+        """Replicate a step of a deployment, for a caller that tries again after a `RequestError`.
+
+        A migration can take far longer than the timeout, and each repetition would wait behind it. So a
+        timeout is only raised once this member has applied the migration, and can tell what is left to do.
+        """
+        runtime = self._runtime
+        try:
+            await runtime.submit(command, None, timeout)
+        except RequestTimeout:
+            while self._rollout.is_migrating:  # noqa: ASYNC110 (the reports of peers wake no condition)
+                await asyncio.sleep(_POLL_SECONDS)
+            index = runtime.commit_index
+            await runtime.until(lambda: runtime.applied_index >= index or runtime.halted is not None)
+            raise
 
     async def advance(self, timeout: float | None = None) -> str:
         """Log the newest level, if all members are ready for it. Return the obstacle, or ""."""
