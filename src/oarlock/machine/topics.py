@@ -39,11 +39,10 @@ def topic[Function: Callable[..., Any]](parameter: str) -> Callable[[Function], 
 
         def topics_of(machine: object, arguments: Sequence[Any]) -> Sequence[Hashable] | None:
             try:
-                value = arguments[place]
-                hash(value)
+                found: list[Hashable] = list({(arguments[place],): None})
             except Exception:  # The argument is omitted, or is not hashable.
                 return None
-            return [(value,)] if _equals_its_copies(value) else None
+            return found if _equals_its_copies(arguments[place]) else None
 
         return topics(topics_of)(function)
 
