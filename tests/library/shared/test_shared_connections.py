@@ -17,6 +17,7 @@ from oarlock.library import type_reference
 from oarlock.library.remote.pool import LANES_MAX
 from oarlock.library.shared import service
 from oarlock.library.shared.access import READS_PER_CONNECTION
+from oarlock.library.shared.loop_commands import LONE_COMMANDS
 from oarlock.sync.handle import Requests
 from tests.library.shared.test_shared import Machine, machine  # noqa: F401
 from tests.polling import PATIENCE, eventually
@@ -37,6 +38,10 @@ class Diary(oarlock.StateMachine):
     @oarlock.command
     def write(self, line: str) -> None:
         self.lines.append(line)
+
+    @oarlock.command
+    def erase(self, line: str) -> None:
+        self.lines.remove(line)
 
     @oarlock.query
     def read(self, prefix: str = "") -> list[str]:
@@ -115,6 +120,68 @@ async def test_calls_need_no_other_thread(worker: Worker) -> None:
     # Neither of these fits into the socket.
     assert await worker.query(Diary.read, "x" * 1_000_000) == []
     assert await asyncio.gather(*(worker.query(Diary.read, "x" * 50_000) for _ in range(50))) == [[]] * 50
+
+
+async def become_quiet(worker: Worker) -> None:
+    """Have the next command of this loop use its own connection."""
+    await connect_loop(worker)
+    for _ in range(LONE_COMMANDS + 1):
+        await worker.submit(Diary.write, "")
+
+
+async def test_lone_commands_need_no_other_thread_and_later_ones_keep_their_order(worker: Worker) -> None:
+    await become_quiet(worker)
+    lines = [f"x{number}" for number in range(30)]
+    with background_blocked():
+        await worker.submit(Diary.write, "alone")
+        with pytest.raises(oarlock.CommandFailed, match="ValueError"):
+            await worker.submit(Diary.erase, "missing")
+        await worker.submit(Diary.erase, "alone")
+    writing = []
+    for line in lines:  # Some arrive while the first one runs, and some while those leave their line.
+        writing.append(asyncio.create_task(worker.submit(Diary.write, line)))
+        await asyncio.wait(writing[:1], timeout=0)
+    await asyncio.gather(*writing)
+    assert await worker.query(Diary.read, "x") == lines
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
+async def test_a_lone_command_whose_connection_ends_runs_once_and_first(
+    worker: Worker, host: Machine, is_applied: bool
+) -> None:
+    await become_quiet(worker)
+    channel = worker._access.link._loop_channel
+    if is_applied:
+        channel.data_received = lambda data: channel.abort()
+    else:
+        os.kill(member_in(host.directory), signal.SIGSTOP)
+    writing = asyncio.gather(*(worker.submit(Diary.write, line) for line in ("x1", "x2", "x3")))
+    if not is_applied:
+        await asyncio.sleep(0)
+        assert channel._pending
+        host.kill()
+    await writing
+    assert (channel.is_closed, await worker.query(Diary.read, "x")) == (True, ["x1", "x2", "x3"])
+
+
+@pytest.mark.parametrize("ending", ["cancel", "timeout"])
+async def test_a_lone_command_that_is_given_up_is_not_applied_after_later_ones(
+    worker: Worker, ending: str
+) -> None:
+    await become_quiet(worker)
+    channel, withheld = worker._access.link._loop_channel, []
+    write, channel._transport.write = channel._transport.write, withheld.append
+    if ending == "cancel":
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(worker.submit(Diary.write, "x0"), 0.05)
+    else:
+        with pytest.raises(oarlock.RequestTimeout):
+            await worker.within(0.05).submit(Diary.write, "x0")
+    channel._transport.write = write
+    await asyncio.gather(*(worker.submit(Diary.write, line) for line in ("x1", "x2")))
+    write(withheld[0])
+    await become_quiet(worker)
+    assert await worker.query(Diary.read, "x") == ["x1", "x2"]
 
 
 async def test_a_changed_view_arrives_before_the_next_result(worker: Worker, host: Machine) -> None:

@@ -58,7 +58,7 @@ class Pool:
     """The lanes of one process. Any thread may call `submit` and `read`, in `run_inline`.
 
     Attributes:
-        is_used: Whether a blocking call was ever made.
+        is_used: Whether a lane was ever lent.
         abandoned: The IDs of the sessions that have to be closed before the next command.
     """
 
@@ -76,11 +76,19 @@ class Pool:
 
     def submit(self, command: bytes, timeout: float, deadline: float) -> Awaitable[bytes]:
         """Run a command exactly once, and return the encoded result. Also raises `Detour`."""
-        if self.abandoned or self._link.unanswered is not None:
-            raise Detour
+        self._check_order()
         claim = claiming.get()
         overtime = 0.0 if claim is None else claim.seconds
         return self._lend(_Turn(deadline, claim), Lane.begin, command, timeout, deadline, overtime)
+
+    def submit_with(self, run: Callable[[Lane], Awaitable[bytes]], deadline: float) -> Awaitable[bytes]:
+        """Like `submit`, for a caller that only needs a lane's session, and may be on an event loop."""
+        self._check_order()
+        return self._lend(_Turn(deadline), run)
+
+    def _check_order(self) -> None:
+        if self.abandoned or self._link.unanswered is not None:
+            raise Detour
 
     def read(self, request: Callable[[Lane], Awaitable[bytes]], deadline: float) -> Awaitable[bytes]:
         """Make a request that has no effect. Also raises `Detour`."""

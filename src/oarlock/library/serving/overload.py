@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 
 import msgspec
 
@@ -105,10 +106,11 @@ def refusal() -> Busy:
 
 def renewals_in(commands: CommandTable) -> frozenset[str]:
     """Return the names of the commands that keep a session, a lock, a job or a consumer alive."""
-    methods = {name: each.method for name, each in commands.by_name.items()}
-    return frozenset({OPEN, KEEP_ALIVE}) | {
-        name
-        for name, method in methods.items()
-        if str(method.__module__).startswith("oarlock.")
-        and (method.__name__ in _RENEWALS or method.__qualname__ == "Queue.extend")
-    }
+    renewals = (name for name, each in commands.by_name.items() if is_renewal(each.method))
+    return frozenset({OPEN, KEEP_ALIVE, *renewals})
+
+
+def is_renewal(method: Callable[..., object]) -> bool:
+    """Return whether a command keeps a lock, a job or a consumer alive, and so may pass others."""
+    is_ours = str(method.__module__).startswith("oarlock.")
+    return is_ours and (method.__name__ in _RENEWALS or method.__qualname__ == "Queue.extend")

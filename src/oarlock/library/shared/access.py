@@ -7,13 +7,14 @@ import logging
 import os
 import socket
 from bisect import insort
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
 from typing import Any, NoReturn, cast
+from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
@@ -23,22 +24,26 @@ from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.background import allow_at_exit
 from oarlock.host.concurrency.cleanups import shielded
 from oarlock.host.concurrency.loop_affinity import running_loop
+from oarlock.host.concurrency.relay import is_inline
 from oarlock.host.forks import keep_from_children
 from oarlock.host.web_servers import gunicorn_master, is_worker_recycled
 from oarlock.library import type_reference
-from oarlock.library.access import CLOSED, NOT_STARTED, ClusterView, Decode, MemberAccess
+from oarlock.library.access import CLOSED, NOT_STARTED, ClusterView, Decode, MemberAccess, claiming
 from oarlock.library.applied_commands import POLL_SECONDS, CommandBatch
 from oarlock.library.member.assembly import Assembly
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.channel import Channel
 from oarlock.library.remote.failures import Failure, FindClass, any_imported, with_lazy_imports
 from oarlock.library.remote.interface import Interface
+from oarlock.library.remote.lane import Detour
 from oarlock.library.remote.messages import Listen, NextCommands, Request, Result, encode, frame
 from oarlock.library.remote.pool import PooledLink
 from oarlock.library.remote.protocol.caller import GRACE_SECONDS
 from oarlock.library.remote.protocol.conversation import LARGE_BYTES, Conversation, Deadlines
 from oarlock.library.remote.protocol.seen import Seen
+from oarlock.library.serving.overload import is_renewal
 from oarlock.library.shared.loop_channel import LoopChannel
+from oarlock.library.shared.loop_commands import COMMAND_BYTES_MAX, CommandOrder, DirectCommand
 from oarlock.library.shared.messages import (
     Hello,
     Process,
@@ -84,7 +89,7 @@ _WAITS_FOR_STOP = (
     "this worker waits for the shared member in %s to stop, which may write a snapshot first: do not kill it"
 )
 READS_PER_CONNECTION = 20
-"""A loop gets its own connection after so many reads, because some servers start a loop for each request."""
+"""A loop gets its own connection after so many calls, because some servers start a loop for each request."""
 
 _started: set[SharedAccess] = set()
 """A program may start a member only to keep it running, and drop the `Replica`."""
@@ -117,8 +122,8 @@ class SharedLink(PooledLink):
         """What the member's process waits for, while it starts."""
         self._loop_channel: LoopChannel | None = None
         self._reader: asyncio.AbstractEventLoop | None = None
-        self._relayed_reads = 0
-        """How many reads in a row `_reader` has passed to the link."""
+        self._relayed_calls = 0
+        """How many calls in a row `_reader` has passed to the link."""
         self._accepted: Channel | None = None
         self._batches: dict[int, asyncio.Task[CommandBatch]] = {}
         """The requests for commands by their index. Listeners that are equally far share one."""
@@ -280,15 +285,20 @@ class SharedLink(PooledLink):
         _keep_latest(updates, notice)
         return self._allows_optional(notice)
 
+    def own_channel(self) -> LoopChannel | None:
+        """Return the running loop's connection, if a call can use it."""
+        loop, channel = asyncio.get_running_loop(), self._loop_channel
+        if channel is None or channel.loop is not loop or not channel.is_ready:
+            self._note_relayed_call(loop)
+            return None
+        is_same_class = channel.conversation.schema_checksum == self.seen.guard.checksum
+        return channel if is_same_class and self.seen.view.rollback is None else None
+
     async def read_directly(self, request: Request, deadline: float) -> bytes | None:
         """Try a request without effect on the running loop. Return None if the link has to make it."""
-        loop, channel, view = asyncio.get_running_loop(), self._loop_channel, self.seen.view
-        if channel is None or channel.loop is not loop or not channel.is_ready:
-            self._note_relayed_read(loop)
+        if (channel := self.own_channel()) is None:
             return None
-        if view.rollback is not None or channel.conversation.schema_checksum != self.seen.guard.checksum:
-            return None
-        limit = loop.time() + request.timeout + GRACE_SECONDS
+        view, limit = self.seen.view, channel.loop.time() + request.timeout + GRACE_SECONDS
         try:
             response = await channel.exchange(request, Deadlines(limit, limit, limit), LARGE_BYTES)
         except UsageError:  # The request would fill the socket.
@@ -300,12 +310,12 @@ class SharedLink(PooledLink):
             self._on_mishap(channel, request, response, view, request.timeout, repeat=True)
         return None
 
-    def _note_relayed_read(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Give the process's one `LoopChannel` to a loop that keeps reading, unless another has it."""
-        self._relayed_reads = self._relayed_reads + 1 if loop is self._reader else 1
+    def _note_relayed_call(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Give the process's one `LoopChannel` to a loop that keeps calling, unless another has it."""
+        self._relayed_calls = self._relayed_calls + 1 if loop is self._reader else 1
         self._reader, former, model = loop, self._loop_channel, self.channel
         if (
-            self._relayed_reads % READS_PER_CONNECTION
+            self._relayed_calls % READS_PER_CONNECTION
             or model is None
             or not self._allows_optional(self.update)
         ):
@@ -381,6 +391,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
             os.fsencode(self._directory), greeting, Program.current(), assembly.secrets, assembly.backups
         )
         self._removals: Removals = {}
+        self._orders: WeakKeyDictionary[asyncio.AbstractEventLoop, CommandOrder] = WeakKeyDictionary()
         self._find_class = with_lazy_imports(any_imported, [machine.backend.machine, *machine.parts])
         self._listener_check = ListenerCheck(
             greeting.settings.build, greeting.code, type(machine.backend.machine)
@@ -413,6 +424,33 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
                 link = await self._connected_link(timeout)
             self._listener_check.check(None if link.update is None else link.update.listeners)
         return await super().submit(command, decode, timeout)
+
+    def _submit_on_link(self, command: bytes, timeout: float, left: float) -> Awaitable[bytes]:
+        if is_inline() or (loop := running_loop()) is self.loop():
+            return super()._submit_on_link(command, timeout, left)
+        order = self._orders.get(loop) or self._orders.setdefault(loop, CommandOrder())
+        return self._submit_in_order(order, command, timeout, monotonic() + left)
+
+    async def _submit_in_order(
+        self, order: CommandOrder, command: bytes, timeout: float, deadline: float
+    ) -> bytes:
+        submit = super()._submit_on_link
+
+        def on_link() -> Awaitable[bytes]:
+            return order.on_link(lambda: submit(command, timeout, deadline - monotonic()))
+
+        if order.makes_wait:
+            if is_renewal(self.commands.find(decode_call(command).name).method):
+                return await on_link()
+            await order.wait_for_turn(timeout, deadline - monotonic())
+        if (link := self.link) is not None and link.pool.abandoned:
+            return await order.exclusively(on_link)  # Commands that wait for such a session lose their order.
+        is_usual = len(command) <= COMMAND_BYTES_MAX and claiming.get() is None and not self._ahead
+        if order.is_quiet and is_usual and (link := self._usable_link()) and (channel := link.own_channel()):
+            direct = DirectCommand(link, channel, command, timeout, deadline)
+            with suppress(Detour):
+                return await order.exclusively(partial(link.pool.submit_with, direct.run, deadline))
+        return await on_link()
 
     @property
     def failed(self) -> asyncio.Future[BaseException]:

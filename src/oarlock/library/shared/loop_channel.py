@@ -1,7 +1,7 @@
-"""`LoopChannel`: a connection on which a worker's own event loop reads, without the background thread.
+"""`LoopChannel`: a connection on which a worker's own event loop calls, without the background thread.
 
 That loop may be blocked, stopped or closed at any time. So the connection has no task and no session, and
-only makes first attempts: the link repeats a read that gets no response, and it closes what a loop has left.
+only makes first attempts: the link repeats a call that gets no response, and it closes what a loop has left.
 """
 
 from __future__ import annotations
