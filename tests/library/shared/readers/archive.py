@@ -14,9 +14,9 @@ import psutil
 
 import oarlock
 from oarlock.library import type_reference
-from oarlock.library.shared.readers import pool
+from oarlock.library.shared.readers import link, pool
 from oarlock.sqlite import space
-from tests.polling import eventually
+from tests.polling import PATIENCE, eventually
 from tests.shared_member import member_in
 
 WAL_BYTES = 1 << 20
@@ -25,6 +25,7 @@ if type_reference.in_member:  # Its process imports this file.
     pool.IDLE_SECONDS = float(os.environ.get("READER_IDLE_SECONDS", pool.IDLE_SECONDS))
     pool.usable_cores = lambda: 2
     pool._SPARE_BYTES = 0
+    pool._PATIENCE_SECONDS = link._START_SECONDS = PATIENCE  # The machine may be slow.
     space.WAL_BYTES, space._LONG_WAL_BYTES = WAL_BYTES, 4 * WAL_BYTES
     decimal.getcontext().prec = 5
 

@@ -98,10 +98,10 @@ async def test_reports_end_with_their_callers_and_leave_a_reader_to_others(machi
 
         reports = [asyncio.create_task(replica.query(Archive.report, str(tmp_path / "go"))) for _ in "12"]
         await until(lambda: len(runs("go")) == 2)
-        third = asyncio.create_task(replica.query(Archive.report, ""))
+        third = asyncio.create_task(replica.within(6).query(Archive.report, ""))
         await replica.submit(Archive.write, "a", 1)
         await until_in_reader(replica, machine.directory, Archive.read, "a")
-        assert await third == member  # It has waited in vain, although a reader was idle.
+        assert await third == member  # It has waited for half of its timeout, although a reader was idle.
         busy = [psutil.Process(each) for each in runs("go")]
         reports[0].cancel()
         await until(lambda: sum(map(is_alive, busy)) == 1)
