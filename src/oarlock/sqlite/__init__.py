@@ -14,7 +14,7 @@ a statement does), `templates` (t-strings) and `rules` (which SQL is refused). T
   features give the same rows on all members. `portability` finds what may differ between versions of SQLite,
   which is all but the `equal_functions`.
 - **Reading beside commands.** `pin` keeps one state for a slow query, `capture` copies it for a snapshot, and
-  `checksums` reads such a copy.
+  `checksums` reads such a copy. `outside` reads the database from another process.
 - **Upgrades.** `migrations` keeps the tables sound. `schema` notices an edited schema, which `table_facts`
   describes, and `upgrade_checksums` notices an edited upgrade.
 - **Stops and starts.** `keeper` and `kept_copy` keep the database across a clean stop, and `file_check`
