@@ -109,7 +109,7 @@ class LogShipper:
         self._waiting: deque[tuple[int, float]] = deque()
         """The indexes of commands that the store lacks, each with the time at which it was noticed."""
         self._gap_since = math.inf
-        self._problem = self.conflict = ""
+        self._problem = self._logged = self.conflict = ""
         self._conflict_since = math.inf
         self._keeps_entries = False
         machine.on_applied = self._tail.add
@@ -177,11 +177,10 @@ class LogShipper:
         waiting, shipped = self._waiting, self._reach.index
         while waiting and waiting[0][0] <= shipped:
             waiting.popleft()
+            self._problem = ""  # Another member may have shipped it.
         changed = max(self._last_command(), self._tail.skipped if self._history else 0)
         if changed > (waiting[-1][0] if waiting else shipped) and len(waiting) < _WAITING_MAX:
             waiting.append((changed, monotonic()))
-        if not waiting:
-            self._problem = ""
         if not self._keeps_entries:
             self._tail.drop(shipped)
 
@@ -201,9 +200,9 @@ class LogShipper:
                     if self._has_turn():
                         await self.ship()
                 except Exception as error:
-                    if str(error) != self._problem:
+                    if str(error) != self._logged:
                         _log.warning("the log cannot be shipped, which is retried: %s", error)
-                    self._problem = str(error)
+                    self._problem = self._logged = str(error)
                     await asyncio.sleep(min(self._seconds / 2, _RETRY_SECONDS_MAX))
         finally:
             self._store.close()
@@ -244,6 +243,7 @@ class LogShipper:
         if newest.history == self._history:
             self._reach, self._listed_at, self.conflict = self._reach.merged(reach), monotonic(), conflict
             self._conflict_since = min(self._conflict_since, monotonic()) if conflict else math.inf
+            self._problem = ""
 
     def _is_foreign(self, piece: ListedPiece) -> bool:
         if piece.last > self._runtime.commit_index:
@@ -271,7 +271,7 @@ class LogShipper:
             listed = ListedPiece(first, last.index, last.checksum, code, folder_of(newest))
             await self._store.call(self._store.add_piece, listed, piece)
             if newest.history == self._history:
-                self._reach, self._problem = self._reach.after(listed), ""
+                self._reach, self._logged = self._reach.after(listed), ""
                 if runtime.is_running:
                     send(runtime, Shipped(self._history, self._reach), runtime.others)
             self.update()
