@@ -20,6 +20,7 @@ from tests.polling import PATIENCE, eventually
 from tests.shared_member import member_in
 
 WAL_BYTES = 1 << 20
+OPENING = {"hour": 9}
 
 if type_reference.in_member:  # Its process imports this file.
     pool.IDLE_SECONDS = float(os.environ.get("READER_IDLE_SECONDS", pool.IDLE_SECONDS))
@@ -66,6 +67,15 @@ class Archive(oarlock.SqliteMachine):
     def _value(self, key: str, copy: int) -> int | None:
         row = self.db.execute(t"select value from copies where key = {key} and copy = {copy}").fetchone()
         return row and row[0]
+
+    @oarlock.command
+    def open_at(self, hour: int) -> None:
+        OPENING["hour"] = hour
+
+    @oarlock.query
+    def opening(self) -> tuple[int, int]:
+        compute()
+        return OPENING["hour"], os.getpid()
 
     @oarlock.query
     def point(self) -> int:

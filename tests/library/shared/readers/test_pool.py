@@ -15,7 +15,14 @@ import pytest
 import oarlock
 from oarlock import RuntimeLimits
 from oarlock.sqlite.kept_copy import MARKER
-from tests.library.shared.readers.archive import Archive, Sealed, descendants, is_alive, until_in_reader
+from tests.library.shared.readers.archive import (
+    WAL_BYTES,
+    Archive,
+    Sealed,
+    descendants,
+    is_alive,
+    until_in_reader,
+)
 from tests.library.shared.test_shared import Machine
 from tests.library.shared.test_shared import machine as machine
 from tests.polling import PATIENCE, eventually, until
@@ -161,4 +168,28 @@ async def test_a_reader_ends_when_idle_and_imports_no_changed_file(machine, tmp_
             member_in(machine.directory),
         )
         assert "catalogue.py has changed since the member imported it" in capfd.readouterr().err
+        await until_in_reader(replica, machine.directory, Archive.read, "a")
+
+
+async def test_no_reader_gets_a_query_whose_variable_has_changed(machine, capfd) -> None:
+    async with replica_of(machine) as replica:
+        await until_in_reader(replica, machine.directory, Archive.opening)
+        await replica.submit(Archive.open_at, 10)
+        assert await replica.query(Archive.opening) == (10, member_in(machine.directory))
+        assert "no reader can run the query opening, because it uses OPENING" in capfd.readouterr().err
+        await until_in_reader(replica, machine.directory, Archive.read, "a")
+
+
+async def test_no_reader_gets_a_query_while_the_wal_is_long(machine, tmp_path: Path) -> None:
+    """A query that takes little CPU time may take long, and a chain of those would pin the WAL forever."""
+    async with replica_of(machine) as replica:
+        await until_in_reader(replica, machine.directory, Archive.read, "a")
+        await until_in_reader(replica, machine.directory, Archive.report, "")
+        report = asyncio.create_task(replica.query(Archive.report, str(tmp_path / "go")))
+        await until(lambda: [*tmp_path.glob("go-*")])
+        for value in range(12):
+            await replica.submit(Archive.write, "a", value, WAL_BYTES // 4)
+        assert await replica.query(Archive.read, "a") == (11, 11, member_in(machine.directory))
+        (tmp_path / "go").touch()
+        await report
         await until_in_reader(replica, machine.directory, Archive.read, "a")

@@ -4,5 +4,6 @@ A reader opens the member's working copy read-only. It gets a query after the re
 state between that barrier and the response. Whenever no reader can do that, the member runs the query itself.
 
 Reading order: `costs` (which queries are heavy), `pool` (gives them to readers), `link` (the member's end of
-one reader), `process` (the reader's end), `messages`, and `same_code` (what the member has loaded since).
+one reader), `process` (the reader's end), `messages`, `same_code` (what the member has loaded since), and
+`variables` (what it has changed since).
 """

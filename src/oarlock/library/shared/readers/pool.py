@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 from dataclasses import dataclass
 from functools import partial
@@ -25,6 +26,7 @@ from oarlock.library.shared.readers.link import ReaderLink
 from oarlock.library.shared.readers.messages import Answer, Order
 from oarlock.library.shared.readers.process import LongSteps, serve
 from oarlock.library.shared.readers.same_code import Additions
+from oarlock.library.shared.readers.variables import ChangingVariables
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.direct_calls import announce_start
 from oarlock.sqlite.backend import SqliteBackend
@@ -109,6 +111,8 @@ class ReaderPool:
                 self._forker, self._obstacle = Forker(partial(serve, machine, self._long_steps)), ""
         except OSError as error:
             self._obstacle = f"it cannot fork: {error}"
+        if self._forker is not None:  # This runs lazy imports, whose threads would have prevented the split.
+            self._variables = ChangingVariables(machine.backend.machine)
 
     @staticmethod
     def suits(machine: MachineAdapter) -> bool:
@@ -140,7 +144,13 @@ class ReaderPool:
         if self._forker is None:
             self._report(self._obstacle)
             return False
-        return name not in self._kept_until or self._loop.time() >= self._kept_until[name]
+        return self._loop.time() >= self._kept_until.get(name, -math.inf) and self._shares_variables(name)
+
+    def _shares_variables(self, name: str) -> bool:
+        if self._kept_until.get(name) != math.inf and (obstacle := self._variables.obstacle_to(name)):
+            self._kept_until[name] = math.inf
+            self._report(f"no reader can run the query {name}, because {obstacle}")
+        return self._kept_until.get(name) != math.inf
 
     async def result_of(
         self, name: str, call: bytes, timeout: float, writable: asyncio.Event, with_age: bool
@@ -159,6 +169,8 @@ class ReaderPool:
         else:  # The query may be what kills its readers, so the member must not try it.
             raise Busy(f"two reader processes have died during the query {name}: see the member's log")
         if self._reads.runtime.is_faulty:  # A batch may have been committed in part.
+            return None
+        if not self._shares_variables(name):  # A command may have changed one since `is_heavy`.
             return None
         if answer.failure is not None:
             error = answer.failure.exception()
@@ -253,9 +265,9 @@ class ReaderPool:
             return True
         has_threads = len(copy.slow_queries) > len(self._running)
         is_held_for_long = bool(copy.holds) or has_threads or self._count_long() > 0
-        if job.is_long or not copy.slow_queries:
-            return copy.make_room_for_slow_query()
-        return is_held_for_long  # Otherwise, the member runs the short queries until all readers are idle.
+        if copy.slow_queries and not (job.is_long or is_held_for_long):
+            return False  # The member runs the short queries until all readers are idle.
+        return copy.make_room_for_slow_query()
 
     # ---- Readers
 
@@ -296,7 +308,7 @@ class ReaderPool:
         if answer.seconds is not None:
             self._costs.note(name, answer.seconds)
         self._backend.surprises |= answer.warnings
-        if answer.obstacle:
+        if answer.obstacle and self._kept_until.get(name) != math.inf:
             self._kept_until[name] = self._loop.time() + _OBSTACLE_SECONDS
             _log.warning(
                 "the member repeats the query %s, which a reader has begun: %s", name, answer.obstacle
