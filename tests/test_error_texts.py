@@ -18,6 +18,7 @@ READERS_OF_TEXTS = {
     "library/member/sql_requests.py": ["our own, in a logged failure", "the refusal of a leader of 0.11"],
     "machine/backends/entries.py": ["our own, in a logged failure, which has no code"],
     "machine/blocks.py": ["Python's, for an attribute that cannot be assigned"],
+    "machine/encoding/encoders.py": ["that of a panic in Pydantic's core, which has no code"],
     "machine/encoding/type_tree.py": ["msgspec's"],
     "machine/values/gate.py": ["msgspec's"],
     "machine/encoding/reader.py": ["msgspec's"],
