@@ -11,15 +11,19 @@ import resource
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import pydantic
 
 import oarlock
 from oarlock.library.named.state.structures import Structures
+from oarlock.library.serving.listener import GREETING_SECONDS
+from oarlock.server.processes import HOST
+from oarlock.wire.framing import FrameKind, encode_frame
 
 MIB = 1 << 20
 TEXT = "x" * MIB
@@ -56,6 +60,12 @@ class Shop(oarlock.StateMachine):
     def export(self, count: int) -> Book:
         return Book([TEXT] * count)
 
+    @oarlock.command
+    def refuse(self, count: int) -> None:
+        error = ValueError("it has too many pages")
+        error.pages = [TEXT[:60_000]] * count
+        raise error
+
     @oarlock.query
     def count(self, book: Book) -> int:
         return len(book.pages)
@@ -71,6 +81,7 @@ class Callers:
     client: Any
     worker: Any
     cluster: Any
+    url: str
 
 
 def nested(levels: int) -> Any:
@@ -127,6 +138,41 @@ async def budget(to: Callers) -> None:
     await texts.set("key", [TEXT[:1000]] * 1000)
 
 
+async def all_structures(to: Callers) -> None:
+    """The default limit would not fit into the memory."""
+    await to.cluster.submit(Structures.limit, 8 * MIB)
+    try:
+        for key in range(80):
+            await to.cluster.dict("many", str).set(str(key), TEXT)
+    finally:
+        await to.cluster.delete("many")
+
+
+async def unread_messages(to: Callers) -> None:
+    channel = to.cluster.channel("news", str)
+    async with await to.cluster.consumer(channel, ttl=600) as consumer:
+        for _ in range(160):
+            await channel.broadcast(TEXT)
+        await consumer.take()
+
+
+async def large_file(to: Callers, option: str) -> None:
+    with (path := Path("large")).open("wb") as file:  # noqa: ASYNC230
+        file.truncate(640 * MIB)
+    options = {"tls": oarlock.Certificates(trusted_ca_file=str(path))} if option == "tls" else {option: path}
+    async with oarlock.connect(Shop, to.url.replace("http", "https"), **options):
+        pass
+
+
+async def handshake(to: Callers) -> None:
+    reader, writer = await asyncio.open_connection(HOST, urlsplit(to.url).port)
+    with closing(writer), suppress(ConnectionError):
+        writer.write(encode_frame(FrameKind.MESSAGES, 0, bytes(80 << 10)))
+        async with asyncio.timeout(GREETING_SECONDS / 2):
+            await reader.read()
+    raise ConnectionError("the member has closed the connection")
+
+
 async def result_of_a_command(to: Callers) -> None:
     call = asyncio.create_task(to.client.submit(Shop.export, 640))
     try:
@@ -170,6 +216,12 @@ CASES: dict[str, tuple[Callable[[Callers], Awaitable[Any]], str]] = {
     "message": (lambda to: to.cluster.channel("news").broadcast([TEXT] * 640), NAMED),
     "writes of a transaction": (lambda to: writing(to, 640), NAMED),
     "reads of a transaction": (reading, f"at most {16 * MIB:,} bytes"),
+    "all structures": (all_structures, "oarlock replica limit"),
+    "unread messages": (unread_messages, "MessagesMissed"),
+    "token file": (lambda to: large_file(to, "token_file"), "larger than 16 MiB"),
+    "certificates": (lambda to: large_file(to, "tls"), "larger than 16 MiB"),
+    "handshake": (handshake, "has closed the connection"),
+    "data of an exception": (lambda to: to.client.submit(Shop.refuse, 9000), "it has too many pages"),
     "result of a command": (result_of_a_command, "skip=["),
 }
 """Each case, and a part of its error. Many go beyond tenfold, so that they cannot fit into the memory."""
@@ -191,7 +243,7 @@ async def main(urls: list[str]) -> None:
         )
         worker = await start(Shop(), "b", shared=True)
         await start(Structures(), "c", serve=ready)
-        callers = Callers(member, await connect(Shop, shop), worker, await connect(ready))
+        callers = Callers(member, await connect(Shop, shop), worker, await connect(ready), shop)
         size = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()  # noqa: ASYNC240
         resource.setrlimit(resource.RLIMIT_AS, (size + ROOM, resource.RLIM_INFINITY))
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))

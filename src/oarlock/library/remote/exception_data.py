@@ -25,9 +25,11 @@ import msgspec
 
 from oarlock.library.remote.exception_content import ITEMS, Contents, DataOrText, Items, rebuilt, stand_in
 from oarlock.library.type_reference import module_of
+from oarlock.machine.encoding.bounded_encoding import bounded
 from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.graph import attributes
 from oarlock.machine.encoding.mappings import FrozenDict
+from oarlock.machine.encoding.pydantic_models import fields_of
 
 BYTES_MAX = 1 << 16
 """The size limit for the data of one exception."""
@@ -36,6 +38,8 @@ _SHORT_VALUES, _SHORT_BYTES = 100, 300
 """The limits for one value of an exception inside another, if not everything fits."""
 NOTES_MAX = 4
 _SCALARS = (type(None), bool, int, float, str, bytes)
+_encode_within = bounded(fields_of)
+"""Each of the values may be the same long text, so their number does not limit the encoding."""
 
 
 class _Kind(msgspec.Struct, frozen=True):
@@ -110,10 +114,10 @@ class DataEncoder:
         """Encode a value, or return no bytes if it is no data or exceeds a limit."""
         values_left = self._values_left
         try:
-            encoded = msgspec.msgpack.encode(self._tree(value, 0))
+            encoded = _encode_within(self._tree(value, 0), self._bytes_left)
         except Exception:  # the application's classes can raise anything
-            encoded = b""
-        if not 0 < len(encoded) <= self._bytes_left:
+            encoded = None
+        if encoded is None:
             self._values_left = values_left
             return b""
         self._bytes_left -= len(encoded)
@@ -153,7 +157,7 @@ class DataEncoder:
         self._values_left -= spared
         try:
             tree = self._tree(value, depth)
-            if len(msgspec.msgpack.encode(tree)) <= (_SHORT_BYTES if is_short else BYTES_MAX):
+            if _encode_within(tree, _SHORT_BYTES if is_short else BYTES_MAX) is not None:
                 return tree
         except Exception:
             if self._values_left < 0 and not spared:
