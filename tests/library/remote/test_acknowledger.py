@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import threading
 
 import pytest
 
@@ -108,6 +109,32 @@ async def test_a_burst_of_small_results_is_acknowledged_but_not_a_session_that_t
         await asyncio.gather(*(client.submit(Shop.export, LARGE_BYTES // 4) for _ in range(20)))
         await until(lambda: sessions.size < 1.1 * LARGE_BYTES)
         assert sessions.outcome(session.id, 1).size > LARGE_BYTES
+
+
+async def test_a_result_is_acknowledged_after_the_end_of_a_command_that_it_has_overtaken(
+    members, monkeypatch
+):
+    sessions = (await members.start(kind=Shop))._adapter.sessions
+    client = members.connect(kind=Shop)
+    await client.submit(Shop.export, 1)
+    session, is_held, may_end = client._access._link.session, asyncio.Event(), threading.Event()
+    send, loop = session._send, asyncio.get_running_loop()
+
+    async def answer_late(*arguments):
+        monkeypatch.setattr(session, "_send", send)
+        result = await send(*arguments)
+        loop.call_soon_threadsafe(is_held.set)
+        await until(may_end.is_set)
+        return result
+
+    monkeypatch.setattr(session, "_send", answer_late)
+    earlier = asyncio.create_task(client.submit(Shop.export, 1))
+    await is_held.wait()
+    await client.submit(Shop.export, LARGE_BYTES)
+    await asyncio.sleep(10 * acknowledger._SOON_SECONDS)  # An acknowledgment would free nothing yet.
+    may_end.set()
+    await earlier
+    await until(lambda: sessions.size < LARGE_BYTES)
 
 
 @pytest.mark.parametrize(

@@ -29,10 +29,16 @@ class Acknowledger:
 
     Args:
         acknowledge: Runs on the loop, and sends `ACKNOWLEDGMENT` in the session.
+        is_blocked: Whether a command is in flight that would keep the results of later ones from being freed.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, acknowledge: Callable[[], Awaitable[object]]) -> None:
-        self._loop, self._acknowledge = loop, acknowledge
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        acknowledge: Callable[[], Awaitable[object]],
+        is_blocked: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._loop, self._acknowledge, self._is_blocked = loop, acknowledge, is_blocked
         self._kept_bytes = 0
         self._noted = self._acknowledged = 0
         """The number of outcomes so far, and what it was at the start of the latest acknowledgment."""
@@ -82,7 +88,7 @@ class Acknowledger:
         while self._is_due:
             noted = self._noted
             await asyncio.sleep(self._pause)
-            if noted != self._noted:
+            if noted != self._noted or self._is_blocked():
                 continue
             if await self._try():
                 self._acknowledged = noted

@@ -71,7 +71,7 @@ class Link(Caller[Channel, Session[Any]]):
         """This future is done while a connection is usable, or once connecting has failed permanently."""
         self._line = Line(self._may_send_commands)
         self._schema_turn = asyncio.Lock()
-        self._acknowledger = Acknowledger(loop, self._acknowledge)
+        self._acknowledger = Acknowledger(loop, self._acknowledge, lambda: self._begun != self._ended)
         self._begun = self._ended = 0
         """How many calls of `submit` have begun, and how many have ended."""
         self._staying = loop.create_task(self._stay_connected())
