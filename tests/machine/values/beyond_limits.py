@@ -157,7 +157,7 @@ async def unread_messages(to: Callers) -> None:
 
 
 async def large_file(to: Callers, option: str) -> None:
-    with (path := Path("large")).open("wb") as file:  # noqa: ASYNC230
+    with (path := Path("large")).open("wb") as file:
         file.truncate(640 * MIB)
     options = {"tls": oarlock.Certificates(trusted_ca_file=str(path))} if option == "tls" else {option: path}
     async with oarlock.connect(Shop, to.url.replace("http", "https"), **options):
