@@ -531,7 +531,8 @@ async def test_initial_rows_stay_provisional_through_a_stop(
     with monkeypatch.context() as founding:
         founding.setattr("oarlock.library.versions.rollout.LEVEL", 0)  # No member announces its level.
         for _ in range(2):
-            replicas = [await cluster.start(Seeded, each, "abc") for each in "abc"]
+            # With a build, a new cluster writes no snapshot this early.
+            replicas = [await cluster.start(Seeded, each, "abc", build=False) for each in "abc"]
             for each in replicas:
                 await until(lambda replica=each: replica._access.running().applied_index > 1)
             assert all(each._adapter.backend.store.is_provisional for each in replicas)
