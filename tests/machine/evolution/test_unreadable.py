@@ -2,6 +2,7 @@
 
 import datetime
 import decimal
+import enum
 from dataclasses import dataclass
 from typing import Any, Literal
 
@@ -70,10 +71,14 @@ class Converting(pydantic.BaseModel):
         return str(number)
 
 
+class Coercing(pydantic.BaseModel, coerce_numbers_to_str=True):
+    number: str
+
+
 VALUES = {
     None: [None],
     int: [1],
-    float: [1.5],
+    float: [1.5, 1],
     str: ["1", "2020-01-01", "a"],
     Literal["a"]: ["a"],
     datetime.date: [datetime.date(2020, 1, 1)],
@@ -87,7 +92,7 @@ VALUES = {
     Nested: [Nested(Receipt(1))],
 }
 READERS = [*VALUES, decimal.Decimal, Any, Defaulted, NestedTaxed, Closed, Completing, Converting]
-READERS += [Taxed | None, list[Taxed]]
+READERS += [Coercing, Taxed | None, list[Taxed]]
 
 
 def results_of(annotation: Any) -> Results:
@@ -118,7 +123,7 @@ def test_no_value_of_an_unreadable_type_can_be_decoded(written: Any) -> None:
         (Closed, Taxed, "Closed has no 'tax'"),
         (Textual, Receipt, "in Textual.number, int is not of the type str"),
         (None, int, "int is not of the type none"),
-        (int, float, "float is not of the type int"),
+        (str, float, "float is not of the type str"),
         (tuple[int, int], tuple[int, str, int], "a tuple has 2 items, not 3"),
     ],
 )
@@ -133,3 +138,8 @@ def test_an_empty_value_counts_unless_it_is_disregarded(read: Any, written: Any)
         "",
         "Taxed needs a value for 'tax'",
     )
+
+
+def test_an_enum_with_other_values_is_readable_by_its_names() -> None:
+    numbers, texts = enum.Enum("State", {"PAID": 1}), enum.Enum("State", {"PAID": "paid"})
+    assert not why_unreadable(results_of(texts).schema.types, results_of(numbers).schema.types)

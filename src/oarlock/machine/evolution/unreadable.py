@@ -13,13 +13,14 @@ from oarlock.machine.encoding.converters import has_converter
 from oarlock.machine.evolution.nodes import DICTIONARIES, Node, Types, field_names, inner_types
 from oarlock.machine.evolution.translation import distinct
 
-_RECORDS = ("record", "array")
+_RECORDS, _ENUMS = ("record", "array"), ("enum", "flag")
 _WRITTEN: dict[str, set[type]] = {
-    **{each.__name__: {each} for each in (bool, int, float, str, bytes)},
+    **{each.__name__: {each} for each in (bool, int, str, bytes)},
     **{each: {str} for each in ("uuid", "date", "time", "timedelta")},
     **{each: {dict} for each in ("record", *DICTIONARIES)},
     **{each: {list} for each in ("array", "list", "tuple")},
     "none": {NoneType},
+    "float": {int, float},
     "flag": {int},
     "datetime": {str, datetime},
     "decimal": {str, float},
@@ -27,7 +28,6 @@ _WRITTEN: dict[str, set[type]] = {
 """The plain values as which each kind of type is encoded."""
 _READ: dict[str, set[type]] = {
     **_WRITTEN,
-    "float": {int, float},
     "decimal": {str, int, float},
     "uuid": {str, bytes},
 }
@@ -79,6 +79,8 @@ class _Search:
     def _one(self, meant: Node, node: Node, coerces: bool) -> str:
         if meant.kind in _RECORDS and node.kind in _RECORDS:
             return self._record(meant, node, coerces)
+        if meant.kind in _ENUMS and node.kind in _ENUMS:
+            return ""  # Their members are read by name, whatever their values are.
         written, read = _forms(meant, _WRITTEN), _forms(node, _READ)
         if coerces and read & _COERCED:
             read = read | ({bytes} if node.kind == "str" else _COERCED)
@@ -94,7 +96,9 @@ class _Search:
         return next(filter(None, (self.any_of(*pair, coerces) for pair in pairs)), "")
 
     def _record(self, meant: Node, node: Node, coerces: bool) -> str:
-        if _has_converter(node, ""):
+        if _has_converter(node, "") or getattr(node.local.cls, "model_config", {}).get(
+            "coerce_numbers_to_str"
+        ):
             return ""
         # An announced type has no class, so it may be a model.
         coerces |= node.local.cls is None or hasattr(node.local.cls, "__pydantic_decorators__")
