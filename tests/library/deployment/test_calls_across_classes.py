@@ -9,6 +9,7 @@ import pytest
 import oarlock
 from oarlock.machine.execution.on_leader import forwarded
 from oarlock.machine.values.calls import Call
+from oarlock.runtime.startup import connected
 from tests.library.deployment.test_deployment import Shops, shops  # noqa: F401
 from tests.polling import PATIENCE, until
 
@@ -130,6 +131,38 @@ async def test_new_defaults_fail_no_call(shops: Shops, base: Any, version: int, 
     await use_defaults(shops["a"], new, RushOrder)
     async with oarlock.connect(old, shops.serve["a"], request_timeout=PATIENCE) as client:
         await use_defaults(client, old, Order)
+
+
+def editors(base: Any) -> tuple[Any, Any]:
+    class Editor(base):
+        @oarlock.command
+        def patch(self, order: Order) -> list[str]:
+            return sorted(order.model_fields_set)
+
+    class NewEditor(base):
+        @oarlock.command
+        def patch(self, order: RushOrder) -> list[str]:
+            return sorted(order.model_fields_set)
+
+    return Editor, NewEditor
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("base", "build"), [(Objects, False), (Tables, None)])
+async def test_a_default_stays_set_if_the_executing_code_has_it(shops: Shops, base: Any, build: Any) -> None:  # noqa: F811
+    (old, new), order = editors(base), RushOrder(cents=1, rush=False)
+    await shops.start("abc", old, build=build)
+    await shops.deploy("ab", new, build=build)
+    if base is Tables:
+        for leader, fields in ("c", ["cents"]), ("a", ["cents", "rush"]):
+            await shops["b"].wait_for_leader()
+            if shops["b"].leader != leader:
+                await shops[shops["b"].leader].transfer_leadership(leader)
+            await until(lambda: shops["b"].leader == leader)  # noqa: B023
+            assert await shops["b"].submit(new.patch, order) == fields
+    await shops.stop("c")
+    await until(lambda: len(connected(shops["b"].status()) - {shops["b"].status().id}) == 1)
+    assert await shops["b"].submit(new.patch, order) == ["cents", "rush"]
 
 
 @pytest.mark.slow

@@ -19,7 +19,7 @@ from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.evolution.compatibility import SILENT, mismatches
 from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.evolution.state_names import with_names_of
-from oarlock.machine.values.calls import Call
+from oarlock.machine.values.calls import Call, encode_decoded
 from oarlock.raft import NodeId
 from oarlock.runtime.divergence import agreed_value
 from oarlock.runtime.leader_changes import member_name
@@ -225,7 +225,7 @@ class PeerCode:
             raise RequestTimeout(timeout, False, why_still_starting(self._runtime)) from None
 
     def check(self, call: Call) -> Call:
-        """Return a call without the defaults that some member would reject, or else the call itself.
+        """Return a call without the defaults that the executing code would reject, or else the call itself.
 
         Raises:
             WrongVersion: A running member, or the majority, could not apply it.
@@ -234,21 +234,33 @@ class PeerCode:
             return call
         bystanders, own, version = self._bystanders(), self._machine.schema, self._machine.version
         schemas = {member: each for member, each in self._schemas.items() if member not in bystanders}
-        call = rules.call_for_all(call, own, schemas.values())
+        for_all = rules.call_for_all(call, own, schemas.values())
         objections = {
             member: text
             for member, schema in schemas.items()
-            if (text := rules.objection(call, own, schema, version))
+            if (text := rules.objection(for_all, own, schema, version))
         }
         for member, names in self._edited.items():
             if call.name in names:
                 objections.setdefault(member, _EDITED)
-        self._judge(call, objections)
-        return call
+        self._judge(for_all, objections)
+        # Code that has a field can tell whether it was set, so only those who execute the call have a say.
+        return call if for_all is call else rules.call_for_all(call, own, self._executing(schemas))
+
+    def _executing(self, schemas: Mapping[NodeId, ClassSchema]) -> list[ClassSchema]:
+        """Return those of some classes that would execute a command now. In doubt, all would."""
+        runtime = self._runtime
+        if self._machine.logs_statements and runtime.leader_id in schemas:
+            return [schemas[runtime.leader_id]]
+        running = [each for each in schemas if each == runtime.node_id or self._is_running(each)]
+        return [schemas[each] for each in (running if self._is_quorum(running) else schemas)]
 
     async def probe(self, call: Call, data: bytes) -> None:
         """Like `check`, for a command in `unsure`. Waits until a majority has responded."""
         members = [each for each in self.unsure[call.name] if each not in self._bystanders()]
+        classes = (self._schemas[each] for each in members)
+        if (for_all := rules.call_for_all(call, self._machine.schema, classes)) is not call:
+            data = encode_decoded(for_all)
 
         def suffice(answers: Mapping[NodeId, str]) -> bool:
             return self._is_quorum(each for each in self._schemas if each in answers or each not in members)

@@ -96,9 +96,8 @@ class _Search:
         return next(filter(None, (self.any_of(*pair, coerces) for pair in pairs)), "")
 
     def _record(self, meant: Node, node: Node, coerces: bool) -> str:
-        if _has_converter(node, "") or getattr(node.local.cls, "model_config", {}).get(
-            "coerce_numbers_to_str"
-        ):
+        config = getattr(node.local.cls, "model_config", {})
+        if _has_converter(node, "") or config.get("coerce_numbers_to_str"):
             return ""
         # An announced type has no class, so it may be a model.
         coerces |= node.local.cls is None or hasattr(node.local.cls, "__pydantic_decorators__")
