@@ -71,7 +71,7 @@ EDITS = {
             'text: str = "") -> bool:\n        return not text',
         ),
         "pay:both",
-        "",
+        "pay:both",
     ),
     "optional field": (("# order", "rush: bool = False"), "bill:new", "bill:new"),
     "retyped field": (("cents: int", "cents: list[int]"), "bill:both", "bill:both"),
