@@ -21,4 +21,5 @@ a statement does), `templates` (t-strings) and `rules` (which SQL is refused). T
   verifies it afterwards.
 - **The file.** `space` and `rebuild` give free pages back, `damage` and `write_back` notice errors of the
   disk, and `resources` closes and deletes. `plain` imports and exports ordinary SQLite files.
+- **Without the application's class,** `stand_in` applies the logged statements.
 """
