@@ -117,6 +117,17 @@ def test_a_slow_link_and_a_stopped_member_are_told_apart_from_a_cut_one() -> Non
     assert state_at(run, 1.5).links == {(1, 2): "slow", (1, 3): "cut"}
 
 
+@pytest.mark.parametrize(
+    ("fault", "unreachable"),
+    [("cut 2", [2]), ("cut 1", [1]), ("split 1 2 | 3 4 5", [3, 4, 5]), ("cut 1 2", [])],
+)
+def test_a_new_member_bridges_no_partition(fault: str, unreachable: list[int]) -> None:
+    run = advance([[0, "cluster 5"], [0.05, "time_out 1"], [0.5, fault], [0.6, "add 6"]], 0.7)
+    state = state_at(run, 0.7)
+    assert 6 in state.members
+    assert [one for one, other in state.links if other == 6] == unreachable
+
+
 def test_a_run_ends_at_its_limit_of_events(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(world_module, "EVENTS_MAX", 500)
     run = advance([[0, "cluster 5"]], 600)

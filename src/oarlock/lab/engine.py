@@ -138,6 +138,7 @@ class Engine(World):
             if command.verb in ("add", "learn"):
                 for node_id in command.members:
                     if node_id not in self.members:
+                        self.network.connect(node_id, leader.id, sorted(self.members))
                         self.members[node_id] = self._member(node_id, Disk(HardState(), []))
                         self.members[node_id].start()
         leader.act()

@@ -101,6 +101,25 @@ class Network:
             elif {*command.members} <= {*link}:
                 self._change_link(link, command.verb, command.seconds)
 
+    def connect(self, newcomer: NodeId, leader: NodeId, members: Sequence[NodeId]) -> None:
+        """Cut those links of a new member that would bridge a partition.
+
+        It joins the leader's side. If the leader itself is cut off, it joins the largest side.
+        """
+        side = self._side_of(leader, members)
+        if len(side) == 1:
+            side = max([side, *(self._side_of(member, members) for member in members)], key=len)
+        for member in members:
+            if member not in side:
+                self._change_link(_link(member, newcomer), "cut")
+
+    def _side_of(self, member: NodeId, members: Sequence[NodeId]) -> list[NodeId]:
+        """Return the members that a member can reach, directly or through others, and itself."""
+        side = [member]
+        for reached in side:
+            side += [other for other in members if other not in side and not self.is_cut(reached, other)]
+        return side
+
     def _change_link(self, link: tuple[NodeId, NodeId], verb: str, seconds: float | None = None) -> None:
         before = self._link_state(link)
         if verb == "heal":
