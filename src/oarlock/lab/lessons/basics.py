@@ -624,12 +624,15 @@ PARTITION = Lesson(
                 "n1",
                 code="it has seen a later term",
             ),
+            without="no_check_quorum",
+        ),
+        _PARTITION.what_if(
             Step(
                 5.4,
                 "Your turn: select a link to cut or restore it. Select a member (blue outline) to stop it, "
                 "cut it off or write to it. Its panel has more.",
                 reveals="actions",
-                aside="You can return to the lesson at any time.",
+                aside="Leaders step down again. You can always return to the lesson.",
             ),
             Step(
                 5.4,
@@ -638,7 +641,6 @@ PARTITION = Lesson(
                 "lesson.",
                 reveals="everything",
             ),
-            without="no_check_quorum",
         ),
     ),
     remember=(
