@@ -84,6 +84,13 @@ def test_a_link_to_an_early_moment_has_the_whole_run(lab, open_page):
     expect(page.locator("#moment")).to_have_attribute("max", "25")
 
 
+@pytest.mark.parametrize("fragment", ["seed=5&do=0+cluster+5&do=2+cra", "seed=5&d"])
+def test_a_link_that_is_cut_off_is_called_damaged(lab, open_page, fragment):
+    page = open_page(f"{lab}#{fragment}")
+    expect(page.get_by_role("alert")).to_have_text(re.compile(r"^This link is damaged.{0,60}$"))
+    open_page.errors.clear()  # the browser reports the refused request too
+
+
 def test_a_saved_file_opens_at_its_moment_and_keeps_another_over_a_reload(lab, open_page, tmp_path):
     page = open_page(link(lab, THREE, 3))
     with page.expect_download() as download:

@@ -68,6 +68,11 @@ def test_a_failure_is_played_with_its_deciding_call_the_variables_and_all_logs(o
     page.set_viewport_size({"width": PHONE[0], "height": PHONE[1]})
     page.evaluate("dispatchEvent(new Event('resize')); document.querySelector('main').scrollIntoView()")
     assert hidden(page, "#violation, .member .body, #play") == []
+    page.select_option("#speed", "0.02")
+    page.get_by_role("button", name="play again").click()
+    expect(page.locator("#play")).to_have_text("pause")
+    expect(page.locator("#speed")).to_have_value("0.02")
+    assert hidden(page, ".member .body") == []
 
 
 def test_the_local_lab_has_no_editor_and_takes_no_code(open_page, lab):

@@ -120,20 +120,30 @@ def test_the_advice_on_a_wrong_write_is_about_the_field(lab, open_page):
     expect(page.get_by_role("alert")).to_be_hidden()
 
 
-@pytest.mark.parametrize(("label", "command"), [("stop", "crash+1"), ("add n4", "add+4")])
-def test_a_double_click_is_one_action(lab, open_page, label, command):
-    page = open_page(link(lab, THREE, 3))
-    page.keyboard.press("1")
-    sent = []
-    page.route("**/advance", lambda route: (sent.append(route), route.continue_()))
-    page.get_by_role("button", name=label, exact=True).click()
-    expect(page).to_have_url(re.compile(re.escape(command)))  # the engine is quicker than the second click
-    page.mouse.down(click_count=2)
-    page.mouse.up(click_count=2)
-    with page.expect_request(lambda request: "cut 2" in request.post_data):
-        act(page, 2, "cut off")
-    expect(page.locator(".link.cut").first).to_be_attached()
-    assert len(sent) == 2
+def test_actions_that_a_change_in_the_past_has_discarded_can_be_restored(lab, open_page):
+    page = open_page(link(lab, [*THREE, (2, "crash 2"), (3, "put x 1")], 1))
+    act(page, 1, "read")
+    expect(page.locator("#caption")).to_have_text("Your change has discarded 2 later actions.")
+    page.get_by_role("button", name="Undo").click()
+    expect(page.locator("#caption")).to_contain_text("Free play")
+    go(page, 4)
+    expect(page.get_by_role("button", name="n2, stopped")).to_be_visible()
+
+
+def test_a_new_run_has_as_many_members_and_none_of_the_actions(lab, open_page):
+    page = open_page(link(lab, [*THREE, (2, "crash 2")], 3))
+    page.get_by_role("button", name="new run").click()
+    expect(page).to_have_url(re.compile(r"#seed=\d+&do=0\+cluster\+3&until"))
+    expect(page.locator("#ring .member:not(.stopped)")).to_have_count(3)
+
+
+def test_a_phone_lists_several_messages_with_their_buttons(lab, open_on_phone):
+    commands = [(0, "cluster 5"), (0.05, "time_out 1"), (1.9, "put x 1")]
+    page = open_on_phone(link(lab, commands, 1.905), width=390, height=844)
+    page.get_by_role("tab", name="Messages").dispatch_event("click")
+    page.locator("#messages").scroll_into_view_if_needed()
+    expect(page.get_by_role("button", name="drop the message")).to_have_count(4)
+    assert hidden(page, "#messages button") == []
 
 
 def test_the_field_advances_only_if_the_write_was_sent(lab, open_page):

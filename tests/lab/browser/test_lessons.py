@@ -9,7 +9,7 @@ from playwright.sync_api import Page, expect
 
 from oarlock.lab.lessons import Lesson, Step, basics, safety
 from tests.lab.browser.conftest import Pages
-from tests.lab.browser.reader import hidden, label_of, turn
+from tests.lab.browser.reader import act, go, hidden, label_of, turn
 
 pytestmark = pytest.mark.peers
 
@@ -74,6 +74,30 @@ def test_a_phone_shows_the_variables_that_a_caption_is_about(lab: str, open_page
     expect(page.locator(".variables")).to_contain_text("Variables of n2")
     assert page.locator(".variables").is_visible()
     assert hidden(page, ".variables td") == []
+
+
+def test_the_reader_takes_over_a_cluster_with_all_rules(lab: str, open_page: Pages) -> None:
+    page = open_page(f"{lab}#lesson=partition&step=13&controls=all")
+    expect(page.locator("#caption")).to_contain_text("Your turn")
+    act(page, 3, "cut off")
+    expect(page.locator(".link.cut")).to_have_count(4)
+    go(page, 9)
+    expect(page.get_by_role("button", name="n3, leader")).to_have_count(0)
+    expect(page.locator("#violation")).to_be_hidden()
+
+
+def test_the_space_time_diagram_does_not_give_the_answer_away(lab: str, open_page: Pages) -> None:
+    page = open_page(f"{lab}#lesson=who-may-win&step=3")
+    page.get_by_role("tab", name="Space-time").dispatch_event("click")
+    rows = page.locator("#space-time canvas").evaluate(
+        """(canvas) => {
+          const { width, height } = canvas;
+          const { data } = canvas.getContext("2d").getImageData(0.6 * width, 0, 0.3 * width, height - 20);
+          const painted = [...data].flatMap((alpha, at) => (at % 4 === 3 && alpha ? [at] : []));
+          return new Set(painted.map((at) => Math.floor(at / (data.length / (height - 20))))).size;
+        }"""
+    )
+    assert 3 <= rows <= 6, "the future has more than the thin lanes of the three members"
 
 
 def test_a_prediction_is_judged_and_the_code_is_shown(lab: str, open_page: Pages) -> None:

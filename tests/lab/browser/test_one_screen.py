@@ -31,7 +31,6 @@ def visit(request, screen):
 def press(page, x, y):
     """Tap or click. Unlike a locator's `click`, this does not scroll to its target first."""
     if page.viewport_size["width"] == PHONE[0]:
-        page.wait_for_timeout(600)  # Two quicker taps are a double tap, which is only one action.
         page.touchscreen.tap(x, y)
     else:
         page.mouse.click(x, y)
@@ -96,6 +95,7 @@ def test_a_pointer_cuts_and_restores_a_link_and_stops_a_member(lab, visit):
         press(page, x, y + 8)  # a finger misses the thin line
         expect(link_between(page, "n3", "n4")).to_have_class("link cut" if cut else "link fine")
         expect(page.locator(".link.cut")).to_have_count(cut)
+        page.wait_for_timeout(600)  # a quicker click in the same place does not count
     name = leader(page)
     for action, outcome in (("write", "log to 4"), ("stop", "stopped"), ("restart", "follower")):
         press(page, *centre(circle(page, name)))

@@ -34,6 +34,7 @@ export function fromFragment(fragment) {
     everything: words.get("controls") === "all",
     seed: Number(words.get("seed")) || 0,
     commands: commands.length ? commands : undefined,
+    lacksCommands: words.has("seed") && !commands.length,
     until: number("until"),
     time: number("t"),
   };

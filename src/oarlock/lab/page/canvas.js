@@ -5,7 +5,11 @@ import { firstAfter } from "./run.js";
 import { name } from "./words.js";
 
 const NAMES = 34; // pixels for the members' names
-const AROUND = 1.2; // seconds that the space-time diagram shows before and after the moment
+// The space-time diagram: the seconds that it shows before and after the moment, and those between two labels.
+const WIDE = { around: 1.2, tick: 0.5 };
+const NARROW = { around: 0.3, tick: 0.2 };
+const NARROW_WIDTH = 600;
+const FLIGHT_MAX = 5; // seconds before the moment from which it looks for messages
 const MESSAGES_MAX = 2000; // drawn at once
 
 /** Prepare a canvas for its size on this screen. Returns its context, width and height in CSS pixels. */
@@ -63,11 +67,13 @@ export function drawTimeLine(canvas, run, start, horizon) {
   context.globalAlpha = 1;
 }
 
-/** Draw messages as lines between the members' lanes, from when they were sent to when they arrive. */
-export function drawSpaceTime(canvas, run, state, time) {
+/** Draw messages as lines between the members' lanes, from when they were sent to when they arrive, up to `horizon`. */
+export function drawSpaceTime(canvas, run, state, time, horizon) {
   const { context, width, height, ink, quiet, line, alarm } = prepare(canvas);
+  const { around, tick } = width < NARROW_WIDTH ? NARROW : WIDE;
+  const latest = Math.min(run.end, time + around, horizon);
   const ids = Object.keys(state.members).map(Number);
-  const x = (when) => NAMES + ((when - time + AROUND) / (2 * AROUND)) * (width - NAMES - 8);
+  const x = (when) => NAMES + ((when - time + around) / (2 * around)) * (width - NAMES - 8);
   const y = (id) => 20 + (ids.indexOf(id) + 0.5) * ((height - 40) / ids.length);
   for (const id of ids) {
     context.fillStyle = quiet;
@@ -79,28 +85,28 @@ export function drawSpaceTime(canvas, run, state, time) {
   context.beginPath();
   context.rect(NAMES, 0, width - NAMES, height);
   context.clip();
-  const turns = run.turns.slice(0, firstAfter(run.turns, time + AROUND));
+  const turns = run.turns.slice(0, firstAfter(run.turns, latest));
   for (const id of ids) {
     const mine = turns.filter(([, member]) => member === id);
     let now = {};
     mine.forEach(([when, , changes], place) => {
       now = { ...now, ...changes };
-      const until = mine[place + 1]?.[0] ?? Math.min(run.end, time + AROUND);
-      if (until < time - AROUND || now.role === "stopped") return;
+      const until = mine[place + 1]?.[0] ?? latest;
+      if (until < time - around || now.role === "stopped") return;
       context.fillStyle = colourOf(now.term);
       const thick = now.role === "leader" ? 9 : 3;
       context.fillRect(x(when), y(id) - thick / 2, x(until) - x(when), thick);
     });
   }
-  const end = firstAfter(run.sends, time + AROUND);
+  const end = firstAfter(run.sends, latest);
   context.lineWidth = 1.5;
   for (let place = end - 1; place >= Math.max(0, end - MESSAGES_MAX); place--) {
     const [sent, , id, from, to, arrival, , fields] = run.sends[place];
-    if (arrival < time - AROUND) {
-      if (sent < time - 4 * AROUND) break;
+    if (arrival < time - around) {
+      if (sent < time - FLIGHT_MAX) break;
       continue;
     }
-    const lost = run.lost.get(id);
+    const lost = run.lost.get(id)?.[0] <= horizon && run.lost.get(id);
     const part = lost ? Math.max(0.3, (lost[0] - sent) / (arrival - sent || 1)) : 1;
     const [endX, endY] = [x(sent + part * (arrival - sent)), y(from) + part * (y(to) - y(from))];
     context.strokeStyle = lost ? alarm : colourOf(fields?.term ?? 0);
@@ -119,8 +125,8 @@ export function drawSpaceTime(canvas, run, state, time) {
   context.fillRect(x(time) - 1, 8, 2, height - 26);
   context.fillStyle = quiet;
   context.textAlign = "center";
-  for (let tick = Math.max(0, Math.ceil((time - AROUND) * 2) / 2); tick < time + AROUND; tick += 0.5) {
-    context.fillText(`${tick.toFixed(1)} s`, x(tick), height - 8);
+  for (let when = Math.max(0, Math.ceil((time - around) / tick) * tick); when < time + around; when += tick) {
+    context.fillText(`${when.toFixed(1)} s`, Math.min(x(when), width - 20), height - 8);
   }
   context.textAlign = "start";
 }

@@ -1,9 +1,10 @@
 // A plain text area for Python, with line numbers and indentation. It keeps its text in this browser.
 
 import { each, html, say, set } from "./dom.js";
+import { CODE, keep, kept } from "./kept.js";
 
-const KEY = "oarlock-lab-exercises";
 const INDENT = "    ";
+const HEAD = /^def [^)]*\)[^:\n]*: *(#.*)?\n(\s*"""[^]*?""".*\n)?( *\n)*(?= +\S)/; // a signature and its docstring
 
 const $ = (id) => document.getElementById(id);
 
@@ -11,13 +12,13 @@ export class Editor {
   /** `submit` is called for Ctrl-Enter, and `unsaved` when the browser refuses to store the text. */
   constructor(initial, { submit, unsaved }) {
     Object.assign(this, { submit, unsaved, area: $("source"), blamed: null, leaving: false });
-    this.area.value = stored() ?? initial;
+    this.area.value = kept(CODE) ?? initial;
     this.area.setSelectionRange(0, 0);
     this.area.addEventListener("input", () => this.changed());
     this.area.addEventListener("keydown", (event) => this.key(event));
     // Follow other tabs, so that an old copy in this one cannot overwrite the work done there.
     addEventListener("storage", ({ key, newValue }) => {
-      if (key !== KEY || newValue === null) return;
+      if (key !== CODE || newValue === null) return;
       this.area.value = newValue;
       this.blame(null);
     });
@@ -59,6 +60,7 @@ export class Editor {
     const end = this.text.split("\n").slice(0, line).join("\n").length;
     this.area.setSelectionRange(end, end);
     this.area.focus({ preventScroll: true });
+    this.reveal(Math.max(1, line - 3));
     $("listing").children[line - 1]?.scrollIntoView({ block: "nearest" });
   }
 
@@ -67,14 +69,16 @@ export class Editor {
     return this.text.split("\n").findLastIndex((line) => line.startsWith(`def ${name}(`)) + 1;
   }
 
+  /** Return the first line of a function's code if the function is defined on this line, and otherwise the line itself. */
+  skipHead(line) {
+    const head = this.text.split("\n").slice(line - 1).join("\n").match(HEAD)?.[0] ?? "";
+    return line + head.split("\n").length - 1;
+  }
+
   changed() {
     this.blame(null);
     this.area.scrollTop = 0; // the listing has grown, so the text area need not scroll by itself
-    try {
-      localStorage.setItem(KEY, this.text);
-    } catch {
-      this.unsaved();
-    }
+    if (!keep(CODE, this.text)) this.unsaved();
   }
 
   key(event) {
@@ -133,13 +137,5 @@ export class Editor {
       say(row, line);
       set(row, "class", place + 1 === this.blamed ? `${kind} blamed` : kind);
     });
-  }
-}
-
-function stored() {
-  try {
-    return localStorage.getItem(KEY);
-  } catch {
-    return null; // the browser's settings forbid storage
   }
 }

@@ -9,6 +9,9 @@ let worker = null; // a promise of the worker, which is fulfilled once Python ha
 let queue = Promise.resolve(); // the worker handles one request at a time
 let onProgress = () => {};
 
+/** The engine has answered, and rejects the request. */
+export class Refusal extends Error {}
+
 /** Whether the engine runs in this browser. */
 export const inBrowser = pythonBytes > 0;
 
@@ -39,7 +42,7 @@ async function post(path, body) {
     throw new Error("The lab is not responding. Restart it with: oarlock lab");
   });
   const text = await response.text();
-  if (!response.ok) throw new Error(text.trim());
+  if (!response.ok) throw new (response.status === 400 ? Refusal : Error)(text.trim());
   return text;
 }
 
@@ -82,7 +85,7 @@ async function callWorker(path, body) {
         started.terminate(); // Python may be beyond repair, so the next request starts it again
         worker = null;
       }
-      if (data.error) reject(new Error(data.error));
+      if (data.error) reject(new (data.crashed ? Error : Refusal)(data.error));
       else resolve(data.text);
     };
     started.postMessage({ path: `/${path}`, body });

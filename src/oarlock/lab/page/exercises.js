@@ -3,6 +3,7 @@
 import { html, say, set } from "./dom.js";
 import { Editor } from "./editor.js";
 import { checkExercise, inBrowser } from "./engine.js";
+import { PASSED, keep, kept } from "./kept.js";
 import { download } from "./source.js";
 import { seconds } from "./words.js";
 
@@ -14,9 +15,9 @@ const $ = (id) => document.getElementById(id);
 const button = (text, onclick) => html("button", { type: "button", onclick }, text);
 
 export class Exercises {
-  /** `play` shows a recorded run, or a healthy cluster for null, with a title. `go` pauses it at a time. */
-  constructor({ template, titles, verdicts }, { play, go }) {
-    Object.assign(this, { template, titles, play, go, selected: null, editor: null });
+  /** `play` shows a recorded run, or a healthy cluster for null, with a title. `watch` pauses it at a time, or replays it. */
+  constructor({ template, titles, verdicts }, { play, watch }) {
+    Object.assign(this, { template, titles, play, watch, selected: null, editor: null });
     this.verdicts = new Map(verdicts.map((verdict) => [verdict.name, verdict]));
     this.names = Object.keys(titles).filter((name) => name !== FILE && name !== TOGETHER);
     this.buttons = new Map(Object.keys(titles).map((name) => [name, button("", () => this.select(name, true))]));
@@ -30,15 +31,29 @@ export class Exercises {
       set($("editor-keys"), "class", "wrong");
     };
     this.editor = new Editor(template, { submit: () => this.check(), unsaved });
+    this.recallPassed();
     $("check").onclick = () => this.check();
     $("download").onclick = () => download("my_raft.py", "text/x-python", this.editor.text);
     $("start-over").onclick = () => {
       if (!confirm("Replace your code with the empty exercises?")) return;
       this.editor.replace(template);
       this.verdicts.clear();
+      this.keepPassed();
       this.select(null);
     };
     for (const id of ["editor", "editor-tools"]) $(id).hidden = false;
+  }
+
+  /** Keep the marks for a reload: the number of runs that each function has passed. */
+  keepPassed() {
+    const passed = [...this.verdicts.values()].filter(({ status }) => status === "passed");
+    keep(PASSED, new URLSearchParams(passed.map(({ name, runs }) => [name, runs])));
+  }
+
+  recallPassed() {
+    for (const [name, runs] of new URLSearchParams(kept(PASSED) ?? "")) {
+      if (name in this.titles) this.verdicts.set(name, { name, status: "passed", runs });
+    }
   }
 
   /** Select the first failure, or else what has passed last. */
@@ -73,6 +88,7 @@ export class Exercises {
       if (this.names.includes(name) && verdict.status === "passed") passed.push(name);
     }
     this.checking = false;
+    this.keepPassed();
     say($("check"), "Check");
     if (failed) this.drawButtons();
     else this.show();
@@ -149,9 +165,11 @@ export class Exercises {
   failure(verdict) {
     const { name, violated, promise, text, line, call, flaw, run, script } = verdict;
     const where = `${call?.member ? ` on n${call.member}` : ""}${run ? ` at ${seconds(call.time)}` : ""}`;
+    // A wrong result is blamed on the `def` line, where there is nothing to correct.
+    const toEdit = line && this.editor && (name === FILE ? line : this.editor.skipHead(line));
     const actions = [
-      ...(run ? [button("go to the call", () => this.go(call.time)), button("play again", () => this.playRun(verdict))] : []),
-      ...(line && this.editor ? [button(`edit line ${line}`, () => this.editor.edit(line))] : []),
+      ...(run ? [button("go to the call", () => this.watch(call.time)), button("play again", () => this.watch())] : []),
+      ...(toEdit ? [button(`edit line ${toEdit}`, () => this.editor.edit(toEdit))] : []),
     ];
     const cause = violated ? `violates ${violated}` : flaw ? `${flaw.kind} result` : line ? `error in line ${line}` : "error";
     const noRun = "None of the simulated runs went wrong because of this result, but a real cluster can.";

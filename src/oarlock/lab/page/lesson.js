@@ -2,6 +2,7 @@
 
 import { each, html, say, set } from "./dom.js";
 import { Run } from "./run.js";
+import { seconds } from "./words.js";
 
 /** The symbols and controls that a lesson draws only once a step has revealed them. Free play draws them all. */
 export const PARTS = new Set([
@@ -60,9 +61,11 @@ export class LessonCard {
     $("aside").replaceChildren(...withTerms(step.aside));
     say($("step"), `${position + 1} of ${lesson.steps.length}`);
     say($("next"), moving ? "Skip ›" : step.summary ? onward : `${step.action || "Next"} ›`);
+    set($("next"), "data-aim", `${lesson.name} ${position} ${moving}`);
     set($("back"), "disabled", position === 0);
     each($("choices"), step.choices, () => html("button", { type: "button" }), (button, choice, number) => {
       say(button, choice);
+      set(button, "data-aim", `${position} ${choice}`);
       button.onclick = () => this.predict(number);
     });
     this.show({
@@ -76,15 +79,16 @@ export class LessonCard {
     });
   }
 
-  /** Draw a plain line of text, outside a lesson. */
-  drawText(text, canReturn) {
+  /** Draw a plain line of text, outside a lesson, with the buttons that are set in `buttons`. */
+  drawText(text, buttons = {}) {
     this.caption(text, false);
     this.verdict();
-    this.show({ return: canReturn });
+    this.show(buttons);
   }
 
+  /** A violation stays for the rest of the run, while the picture moves on, so it comes with its time. */
   drawViolation(violation) {
-    say($("violation"), violation ? `Violated: ${violation.property}. ${violation.text}` : "");
+    say($("violation"), violation ? `Violated at ${seconds(violation.time)}: ${violation.property}. ${violation.text}` : "");
     set($("violation"), "hidden", !violation);
   }
 
@@ -105,7 +109,7 @@ export class LessonCard {
   /** Show these elements of the card, and move the focus on if its element disappears. */
   show(visible) {
     const focused = $("lesson-step").contains(document.activeElement) ? document.activeElement : null;
-    for (const id of ["remember", "aside", "return", "back", "step", "show-code", "choices", "next"]) {
+    for (const id of ["remember", "aside", "return", "restore", "back", "step", "show-code", "choices", "next"]) {
       set($(id), "hidden", !visible[id]);
     }
     if (focused && (focused.closest("[hidden]") || focused.disabled)) {

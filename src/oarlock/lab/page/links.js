@@ -40,6 +40,7 @@ export class Links {
 
   draw(state, view) {
     this.active = view.canChange && view.parts.has("actions");
+    set(this.group, "data-aim", JSON.stringify(state.links)); // the link on top need not be the nearest
     for (const link of this.links) {
       const { whole, sign, one, other } = link;
       link.condition = linkOf(state, one, other);

@@ -7,6 +7,7 @@ import { messageFields, messageName, name, seconds } from "./words.js";
 const LINES_BEFORE = 100; // story lines that are shown before the moment, and after it
 const LINES_AFTER = 30;
 const MESSAGES = 40;
+const ONLY_TOUCH = matchMedia("(hover: none)");
 
 /** The story: the run's events as sentences. `select` receives the position of the event that the reader picks. */
 export class Story {
@@ -67,10 +68,14 @@ function newLine() {
   return html("li", {}, html("button", { type: "button" }, html("time"), html("span"), html("small")));
 }
 
-/** The latest messages, newest first. A message in flight can be dropped. */
+/** The latest messages, newest first. A message in flight can be dropped. `hold` pauses the run. */
 export class Messages {
-  constructor(parent, drop) {
-    this.rows = html("tbody");
+  constructor(parent, { drop, hold }) {
+    // Each new message moves the others down, so the run pauses when the reader reaches for a button.
+    this.rows = html("tbody", {
+      onpointermove: ({ target, pointerType }) => pointerType !== "touch" && target.matches("button") && hold(),
+      onfocusin: ({ target }) => target.matches(":focus-visible") && hold(),
+    });
     const heads = ["sent", "message", "contents", "arrives", ""].map((text) =>
       text ? html("th", { scope: "col" }, text) : html("td"),
     );
@@ -78,10 +83,11 @@ export class Messages {
       html("table", { class: "messages" },
         html("caption", { class: "unseen" }, "The latest messages"), html("thead", {}, html("tr", {}, ...heads)), this.rows),
     );
-    this.drop = drop;
+    Object.assign(this, { drop, hold });
   }
 
-  draw(run, state, time, canChange) {
+  draw(run, state, time, { canChange, playing }) {
+    const pausesFirst = playing && ONLY_TOUCH.matches; // a finger gives no sign before it taps
     const end = firstAfter(run.sends, time);
     const latest = run.sends.slice(Math.max(0, end - MESSAGES), end).reverse();
     each(this.rows, latest, newRow, (row, [sent, , id, from, to, arrival, type, fields]) => {
@@ -96,13 +102,15 @@ export class Messages {
       set(row, "class", lost ? "lost" : flies ? "flies" : null);
       const button = act.firstElementChild;
       set(button, "hidden", !flies || !canChange);
-      set(button, "aria-label", `drop the message from ${name(from)} to ${name(to)}`);
-      button.onclick = () => this.drop(id);
+      say(button, pausesFirst ? "pause" : "drop");
+      set(button, "aria-label", `${pausesFirst ? "pause to drop" : "drop"} the message from ${name(from)} to ${name(to)}`);
+      set(button, "data-aim", pausesFirst ? "pause" : `drop ${id}`);
+      button.onclick = () => (pausesFirst ? this.hold() : this.drop(id));
     });
   }
 }
 
 function newRow() {
   const cells = [0, 1, 2, 3].map(() => html("td"));
-  return html("tr", {}, ...cells, html("td", {}, html("button", { type: "button" }, "drop")));
+  return html("tr", {}, ...cells, html("td", {}, html("button", { type: "button" })));
 }

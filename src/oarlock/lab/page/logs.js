@@ -100,6 +100,7 @@ export class Logs {
         const button = cell.firstElementChild;
         cell.style.setProperty("--wider", extra.get(column) ?? "0px");
         set(button, "tabindex", column === "name" && id === view.member ? 0 : -1);
+        set(button, "data-aim", `${id} ${column}`);
         button.onclick = () => (typeof column === "number" ? this.chooseEntry(id, column) : this.choose(id));
         if (column === "name") say(button, `${name(id)}${member.role === "leader" ? "★" : ""}`);
         else if (column === "state") drawMachine(cell, button, member);

@@ -1,12 +1,13 @@
 // The page: decides which moment of which run is shown, and sends the reader's commands to the engine.
 
 import { followAddress, fromFragment, pushAddress, replaceAddress, toFragment } from "./address.js";
+import { Aim } from "./aim.js";
 import { drawSpaceTime, drawTimeLine } from "./canvas.js";
 import { Chosen } from "./chosen.js";
 import { Code } from "./code.js";
 import { openHelp, openLink, openRules } from "./dialogs.js";
 import { html, say, set } from "./dom.js";
-import { preload } from "./engine.js";
+import { Refusal, preload } from "./engine.js";
 import { Exercises } from "./exercises.js";
 import { layoutOf } from "./layout.js";
 import { Lesson, LessonCard, PARTS } from "./lesson.js";
@@ -25,7 +26,8 @@ const STEP_SECONDS = 0.7; // with reduced motion: real seconds between two frame
 const STEP_MAX = 0.25; // with reduced motion: virtual seconds per frame
 const FRAME_MAX = 0.1; // longest frame in seconds, so that a hidden page does not jump when it reappears
 const APPROACH_SPEED = 0.09; // the speed at which a lesson arrives at its next step
-const FAILURE_SPEED = 0.5; // the speed at which a run of the exercises plays
+const RECORDED_SPEED_MAX = 0.5; // a run of the exercises plays at this speed, or slower if it is short
+const RECORDED_SECONDS_MIN = 4; // real seconds that such a run takes at least
 const FREE_SIZES = [3, 5, 7, 9];
 const MEMBERS_MAX = 9;
 const SLOW = 1000; // milliseconds after which the page says that it is waiting for the engine
@@ -42,9 +44,12 @@ class Lab {
     this.moving = false; // whether the lesson is on its way to the next step
     this.everything = false; // whether a lesson shows all controls
     this.speed = 0.2;
+    this.speedIsChosen = false; // whether the reader has set the speed
     this.tab = "events";
     this.pane = "logs"; // what a phone shows below the picture: "logs" or "chosen"
     this.sent = null; // the commands that the engine is still working on, and the run that they change
+    this.discarded = null; // how many later actions a change in the past has discarded, and the address that has them
+    this.failure = null; // the error of the last call to the engine
     this.lessons = []; // names and titles
     this.rules = [];
     this.exercises = null; // created when they are first opened
@@ -53,6 +58,7 @@ class Lab {
     this.loads = 0; // counts changes of the run, so that a late response cannot replace a newer run
     this.view = { member: 1, message: null, entry: null, event: null, marks: NO_MARKS, playing: false, canChange: false };
     this.still = matchMedia("(prefers-reduced-motion: reduce)");
+    this.aim = new Aim();
     this.card = new LessonCard((choice) => {
       this.lesson.predictions.set(this.position, choice);
       this.turn(1);
@@ -64,7 +70,10 @@ class Lab {
         this.choose({ member: id });
         if (byKey) this.menu.focus();
       },
-      tapMessage: (id) => this.choose({ message: id }),
+      tapMessage: (id) => {
+        if (this.view.parts.has("actions")) this.hold();
+        this.choose({ message: id });
+      },
       command,
     });
     this.menu = new Menu($("ring"), { command, write: () => this.chosen.request("put") });
@@ -78,7 +87,7 @@ class Lab {
       this.showCode(position);
     });
     this.code = new Code($("code"));
-    this.messages = new Messages($("messages"), (id) => this.command(`drop ${id}`));
+    this.messages = new Messages($("messages"), { drop: (id) => this.command(`drop ${id}`), hold: () => this.hold() });
     this.listen();
   }
 
@@ -98,6 +107,8 @@ class Lab {
         this.leaveFor(this.stepAddress());
         this.goToStep(this.position);
       },
+      restore: () => this.visit(this.discarded.address),
+      "new-run": () => this.visit(freePlay(this.run.data.commands[0][1])),
       "show-code": () => this.showCode(this.step.code),
       everything: () => {
         this.everything = !this.everything;
@@ -126,10 +137,9 @@ class Lab {
       if (value === "exercises") this.visit({ exercises: true });
       else this.visit(value.startsWith("cluster") ? freePlay(value) : { lesson: value });
     });
-    for (const id of ["stage", "messages"]) $(id).addEventListener("click", ignoreDoubleClick, { capture: true });
     for (const speed of SPEEDS) $("speed").append(html("option", { value: speed }, `${speed * 100}% speed`));
     $("speed").value = this.speed;
-    $("speed").addEventListener("change", (event) => (this.speed = Number(event.target.value)));
+    $("speed").addEventListener("change", ({ target }) => Object.assign(this, { speed: Number(target.value), speedIsChosen: true }));
     for (const tab of $("tabs").children) tab.addEventListener("click", () => this.showTab(tab.id.slice(4)));
     $("tabs").addEventListener("keydown", (event) => this.turnTab(event));
     document.addEventListener("keydown", (event) => this.key(event));
@@ -251,7 +261,7 @@ class Lab {
     const [exercises, lesson] = data;
     this.exercises ??= new Exercises(exercises, {
       play: (run, title) => this.exercising && this.playRecorded(run ?? lesson.scenes[0].run, title),
-      go: (time) => this.go(time),
+      watch: (time) => this.watch(time),
     });
     this.lesson = null;
     this.showExercises(true);
@@ -269,9 +279,18 @@ class Lab {
 
   playRecorded(run, title) {
     this.replace(new Run({ ...run, title }));
-    $("speed").value = this.speed = FAILURE_SPEED;
+    const fastest = Math.min(RECORDED_SPEED_MAX, this.run.end / RECORDED_SECONDS_MIN);
+    if (!this.speedIsChosen) $("speed").value = this.speed = SPEEDS.findLast((speed) => speed <= fastest) ?? SPEEDS[0];
     this.go(this.still.matches ? this.run.end : 0);
     if (!this.still.matches) this.play();
+  }
+
+  /** Bring the picture into view, and pause it at a moment. Without one, play it from the start. */
+  watch(time) {
+    this.go(time ?? 0);
+    if (time === undefined) this.play();
+    const { top, bottom } = $("screen").getBoundingClientRect();
+    if (top < 0 || bottom > innerHeight) $("screen").scrollIntoView();
   }
 
   // ---- Time
@@ -301,9 +320,15 @@ class Lab {
     this.draw();
   }
 
+  /** Pause while the reader deals with a message, which would otherwise arrive first. */
+  hold() {
+    if (this.view.playing) this.go(this.time);
+  }
+
   frame(now) {
     if (!this.view.playing) return;
     this.pass(Math.min(Math.max(0, now - this.last) / 1000, FRAME_MAX));
+    this.aim.lookAfterFrame();
     this.last = now;
     this.pending = requestAnimationFrame((later) => this.frame(later));
   }
@@ -372,6 +397,16 @@ class Lab {
     return this.open(address);
   }
 
+  /** Like `open`, for an address from outside, which may have been cut off on its way here. */
+  async follow(address) {
+    this.failure = null;
+    if (!address.lacksCommands) await this.open(address);
+    if (!address.lacksCommands && !(this.failure instanceof Refusal)) return;
+    const why = address.lacksCommands ? "it has no commands" : this.failure.message.split(/[.;] /)[0];
+    if (!this.run) await this.open({ lesson: address.lesson, step: address.step });
+    this.notify(`This link is damaged, perhaps cut off: ${why}.`);
+  }
+
   /** Open the exercises, a lesson, or the run of a list of commands. An empty address leads to the first lesson. */
   async open(address) {
     if (address.exercises) return this.openExercises();
@@ -396,13 +431,14 @@ class Lab {
   replace(run) {
     this.run = run;
     this.moving = false;
+    this.discarded = null;
     this.view.message = this.view.entry = this.view.event = null;
     this.code.clear();
   }
 
   /**
-   * Execute commands now, and discard what the run had after this moment. A paused run stays paused, and a lesson stays
-   * open, so that the reader can return to it. Return false if the commands were not executed.
+   * Execute commands now, and discard what the run had after this moment. A paused run stays paused. The reader can
+   * return to an open lesson, and to the discarded actions. Return false if the commands were not executed.
    */
   async command(...texts) {
     const { run } = this;
@@ -418,7 +454,12 @@ class Lab {
     this.sent = null;
     if (!data) return false;
     const { playing } = this.view;
-    this.showRun(data, time);
+    const count = this.step ? 0 : run.data.commands.filter(([when]) => when > time).length;
+    const discarded = count ? { count, address: this.address() } : this.discarded;
+    if (count) this.leaveFor(discarded.address); // `go` then gives the new entry its own address
+    this.replace(new Run(data));
+    this.discarded = discarded;
+    this.go(time);
     this.notify(this.run.refusalsAt(time).slice(run.refusalsAt(time).length).at(-1));
     if (playing) this.play();
     return true;
@@ -493,6 +534,7 @@ class Lab {
       this.notify("");
       return result;
     } catch (error) {
+      this.failure = error;
       this.notify(error.message);
       this.pause();
       return null;
@@ -534,8 +576,8 @@ class Lab {
       drawTimeLine($("time").querySelector("canvas"), run, this.lesson?.start ?? 0, view.horizon);
     }
     if (this.tab === "events") this.story.draw(run, time, view);
-    if (this.tab === "messages") this.messages.draw(run, state, time, view.canChange);
-    if (this.tab === "space-time") drawSpaceTime($("space-time").firstElementChild, run, state, time);
+    if (this.tab === "messages") this.messages.draw(run, state, time, view);
+    if (this.tab === "space-time") drawSpaceTime($("space-time").firstElementChild, run, state, time, view.horizon);
     this.drawTime(run, time);
     Object.assign(this, { drawn: state.count, ended: run.end, tenth });
   }
@@ -545,16 +587,21 @@ class Lab {
     if (this.step) {
       const onward = !view.canChange ? "" : this.following() ? "Next lesson ›" : "Free play ›";
       this.card.drawStep(lesson, this.position, { moving: this.moving, onward });
+    } else if (this.discarded) {
+      const { count } = this.discarded;
+      const text = `Your change has discarded ${count} later ${count === 1 ? "action" : "actions"}.`;
+      this.card.drawText(text, { return: lesson, restore: true });
     } else if (lesson) {
-      this.card.drawText("You have changed the run. Play it to see what happens.", true);
+      this.card.drawText("You have changed the run. Play it to see what happens.", { return: true });
     } else {
-      this.card.drawText(run.data.title ?? (view.canChange ? "Free play: select a member, or cut a link." : "A saved run."), false);
+      this.card.drawText(run.data.title ?? (view.canChange ? "Free play: select a member, or cut a link." : "A saved run."));
     }
     set(document.body, "class", this.step ? `in-lesson${this.step.summary ? " summary" : ""}` : null);
     set(document.body, "data-introduces", this.step?.reveals.join(" "));
     set($("stage"), "data-pane", view.parts.has("actions") ? this.pane : "logs");
     say($("pane"), this.pane === "logs" ? "show details" : "show logs");
     $("lesson").value = this.exercising ? "exercises" : lesson?.name ?? run.data.commands[0]?.[1].split(" ", 2).join(" ");
+    set($("new-run"), "hidden", Boolean(lesson) || !view.canChange);
     set($("everything"), "hidden", !lesson);
     set($("everything"), "aria-pressed", String(this.everything));
     for (const element of document.querySelectorAll("[data-part]")) {
@@ -597,14 +644,6 @@ function simulate({ seed, commands, until = 0, time = 0 }) {
   return advance({ seed, commands, until: Math.min(TIME_MAX, Math.max(until, latest + AHEAD)) });
 }
 
-/**
- * The first click of a double-click changes what is under the pointer: "stop" becomes "restart", or a menu uncovers a
- * link. So the second one is ignored, except on the buttons that are meant to be pressed again and again.
- */
-function ignoreDoubleClick(event) {
-  if (event.detail > 1 && !event.target.closest("form, .pages, #pane")) event.stopPropagation();
-}
-
 function showProgress(fraction) {
   set($("loading"), "hidden", fraction === null);
   $("loading").querySelector("progress").value = fraction ?? 0;
@@ -633,10 +672,10 @@ async function start(lab) {
     group("Exercises", [["exercises", "Write Raft yourself"]]),
   );
   $("lesson").hidden = false;
-  followAddress((address) => lab.open(address));
+  followAddress((address) => lab.follow(address));
   const first = fromFragment(location.hash);
   if (first.commands || first.exercises) preload(showProgress);
-  await lab.open(first);
+  await lab.follow(first);
   // Python must not compete with a lesson's first picture for bandwidth.
   requestAnimationFrame(() => setTimeout(() => preload(showProgress)));
 }

@@ -38,12 +38,16 @@ export class Menu {
 
   /** Open the menu beside a member's element, or close it if it is open there. The next `draw` shows it. */
   toggle(id, member) {
-    if (member === this.member) this.close();
-    else Object.assign(this, { id, member, placed: false });
+    const opens = member !== this.member;
+    this.close();
+    if (!opens) return;
+    Object.assign(this, { id, member, placed: false });
+    set(member, "aria-expanded", "true");
   }
 
   close() {
     if (this.list.contains(document.activeElement)) this.member?.focus({ preventScroll: true });
+    this.member?.removeAttribute("aria-expanded");
     this.member = null;
     set(this.list, "hidden", true);
   }

@@ -121,7 +121,7 @@ export class Ring {
     const node = memberParts(this.radius, y < this.shape.centre[1] + 10);
     node.whole = svg(
       "g",
-      { role: "button", tabindex: 0, transform: `translate(${x} ${y})`, onclick: act, onkeydown: pressed(act) },
+      { role: "button", tabindex: 0, "data-aim": name(id), transform: `translate(${x} ${y})`, onclick: act, onkeydown: pressed(act) },
       ...Object.values(node).flatMap((part) => [part, " "]), // Without spaces, the texts would read as one word.
     );
     say(node.title, name(id));
