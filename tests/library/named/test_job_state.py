@@ -248,6 +248,21 @@ def test_delayed_items_do_not_hide_the_age_of_the_oldest_waiting_one(level, step
     assert member.ask("structures")[1].oldest == 30
 
 
+@pytest.mark.parametrize("step", [0, 1000])
+@pytest.mark.parametrize("is_dead_letter", [False, True])
+def test_a_job_whose_delay_was_cut_short_ages_from_then_on(step, is_dead_letter):
+    member = Member(step=step)
+    job = member.run("queue_add", "q", b"x", None, 0, 3600.0)
+    assert member.run("queue_retry", "q", job, after=10_000)
+    if is_dead_letter:
+        assert member.run("queue_bury", "q", member.run("queue_take", "q", 5.0, None, "w").token)
+        assert member.run("queue_retry_dead", "q") == 1
+    for seconds in (30, 7200):
+        member.run("set_add", "set", "x", after=10_000 + 1000 * seconds - member.time)
+        assert member.ask("structures")[0].oldest == member.ask("overview").structures[0].oldest == seconds
+        member.restart()
+
+
 def test_a_take_that_was_undone_or_overtaken_has_no_effect():
     member = Member()
     consumer = member.run("consumer_open", "w", 5.0)

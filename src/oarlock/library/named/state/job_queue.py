@@ -31,7 +31,7 @@ from oarlock.machine.built_in.timeline import Bound, Run, Timeline
 from oarlock.machine.clock import running_epoch
 
 TIMESTAMP = struct.Struct(">d")
-"""Precedes each item of a queue: the cluster time from which it was first available."""
+"""Precedes each item of a queue: the cluster time at which it was put, plus its delay."""
 JobState = Literal["waiting", "delayed", "running", "dead"]
 FIRST: Bound = (-1.0, 0)
 """Precedes all jobs, in the order of any state."""
@@ -342,4 +342,6 @@ class JobQueue(PriorityQueue[bytes]):
             (entry for _, entry in islice(self.candidates("waiting", FIRST, time), _SEARCHED_MAX)),
             self.__oarlock_first__(_SEARCHED_MAX),
         )
-        return min((each.timestamp for each in found if each.state(time) == "waiting"), default=None)
+        waiting = (each for each in found if each.state(time) == "waiting")
+        # A job whose delay was cut short has arrived before its timestamp.
+        return min((min(each.timestamp, each.arrival[0]) for each in waiting), default=None)
