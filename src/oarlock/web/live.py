@@ -8,6 +8,7 @@ do not publish them.
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import nlargest
@@ -121,8 +122,8 @@ class Live:
             return "critical", none if len(statuses) > 1 else _ONLY_MEMBER_DOWN, advice, []
         worst = findings[0] if findings else None
         if worst is not None and (worst.severity is Severity.CRITICAL or leader is None):
-            text = self._with_names(worst.text)
-            return worst.severity.name.lower(), text[:1].upper() + text[1:], worst.advice, findings[1:]
+            text = self._capitalized(self._with_names(worst.text))
+            return worst.severity.name.lower(), text, worst.advice, findings[1:]
         if leader is None:
             return "info", "The leader is not among the responding members.", "", []
         leads = f"{leader.name or leader.id} is the leader of term {leader.term}"
@@ -142,6 +143,15 @@ class Live:
                 text = text.replace(f"{member.name} ({member.id})", member.name)
                 text = text.replace(member.id, member.name)
         return text
+
+    def _capitalized(self, text: str) -> str:
+        """Begin a sentence with a capital letter, unless it begins with a member's name, ID or address."""
+        names = [name for each in self.polling.members.values() for name in (each.name, each.id)]
+        for source in self.polling.sources:
+            names += source.id, self._address(source), source.status.name if source.status else ""
+        if any(re.match(rf"{re.escape(name)}(?!\w)", text) for name in names if name):
+            return text
+        return text[:1].upper() + text[1:]
 
     def _event_row(self, point: ClusterEvent) -> dict[str, Any]:
         told = {name: getattr(point, name) for name in ("time", "last", "times", "kind")}

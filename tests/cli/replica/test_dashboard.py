@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from urllib.parse import urlsplit
 from urllib.request import ProxyHandler, build_opener
@@ -16,16 +17,25 @@ import pytest
 
 from oarlock.batteries import Counter
 from oarlock.cli import run
+from oarlock.cli.replica.client import endpoints_of
 from oarlock.cli.replica.dashboard import serve
 from oarlock.cli.tools import lab
+from oarlock.errors import RequestTimeout
 from oarlock.library.named.state.summaries import Summary, Traffic
+from oarlock.ready.dashboard.actions import _describe_interruption
 from oarlock.ready.dashboard.history import SECONDS, History
+from oarlock.ready.dashboard.links import Links
+from oarlock.ready.dashboard.members import Members
+from oarlock.ready.dashboard.reader import Reader
 from oarlock.server.processes import HOST, PortReservation
 from tests.cli.replica.test_commands import fail
 from tests.polling import PATIENCE, insist, until
-from tests.ready.dashboards import dashboard
+from tests.ready.dashboards import dashboard, ready_cluster
 
 pytestmark = pytest.mark.processes
+
+OPTIONS = {"config": None, "token_file": None, "cacert": "", "cert": "", "key": "", "endpoints": None}
+OPTIONS |= {"timeout": PATIENCE}
 
 
 def request(address, path, action=None, **headers):
@@ -91,6 +101,48 @@ def test_an_action_on_all_dead_letters_spares_the_jobs_that_have_changed_since(o
     assert [job.id for job in mail.jobs("waiting")] == (chosen if act == "retry_dead" else chosen[:1])
 
 
+@pytest.mark.parametrize(
+    ("done", "unknown", "outcome"),
+    [
+        (0, [False], "nothing was deleted"),
+        (0, [False, True], "of 4 dead letters, 1 may still be deleted"),
+        (1, [False], "of 4 dead letters, 1 was deleted"),
+        (2, [True, True], "of 4 dead letters, 2 were deleted and 2 may still be deleted"),
+    ],
+)
+def test_an_interrupted_action_states_one_outcome_for_all_its_jobs(done, unknown, outcome):
+    errors = [RequestTimeout(5, each, "no leader") for each in unknown]
+    assert _describe_interruption("deleted", done, 4, errors) == f"{outcome}: no answer within 5 s: no leader"
+
+
+async def test_the_headline_calls_nothing_fine_that_is_unread_and_keeps_a_name_as_it_is(oarlock_member):
+    endpoints = endpoints_of(OPTIONS | {"endpoints": oarlock_member.url})
+    async with Links(endpoints) as links, Members(links, Reader(links, PATIENCE)) as members:
+        await until(lambda: "Reading its queues and locks" in members.view()["headline"])
+        assert members._capitalized("test does not participate") == "test does not participate"
+        assert members._capitalized("tests have failed") == "Tests have failed"
+
+
+@pytest.mark.slow
+async def test_the_reader_leaves_a_frozen_member_and_notices_the_end_of_an_outage(tmp_path, monkeypatch):
+    # With such pauses, only a change among the members leads to another reading.
+    monkeypatch.setattr("oarlock.ready.dashboard.reader.PERIOD", 100 * PATIENCE)
+    monkeypatch.setattr("oarlock.ready.dashboard.reader._REST_FACTOR", 10**9)
+    with ExitStack() as parts:
+        cluster = await asyncio.to_thread(parts.enter_context, ready_cluster(tmp_path / "cluster", "ab"))
+        async with Links(endpoints_of(OPTIONS | {"config": cluster.admin})) as links:
+            reader = Reader(links, PATIENCE)
+            reading = asyncio.create_task(reader.run())
+            parts.callback(reading.cancel)
+            await until(lambda: reader.latest and reader.latest.is_current)
+            source = reader.latest.source
+            frozen = cluster.processes["ab"[list(links.by_url).index(source)]]
+            frozen.send_signal(signal.SIGSTOP)
+            await until(lambda: reader.latest.source != source and not reader.latest.is_current)
+            frozen.send_signal(signal.SIGCONT)
+            await until(lambda: reader.latest.is_current)
+
+
 @pytest.mark.parametrize("oarlock_machine", [Counter[str]])
 def test_a_read_only_page_shows_the_locks_of_a_member_with_its_own_class(oarlock_member):
     with (
@@ -125,8 +177,7 @@ async def test_the_browser_is_started_with_an_address_that_works_only_once(oarlo
     monkeypatch.setattr(lab, "_has_display", lambda: True)
     monkeypatch.setattr(lab, "until_stopped", stop.wait)
     monkeypatch.setattr("webbrowser.open", opened.append)  # Every user can read a command line.
-    options = dict.fromkeys(("config", "token_file"), None) | dict.fromkeys(("cacert", "cert", "key"), "")
-    options |= {"endpoints": oarlock_member.url, "timeout": PATIENCE}
+    options = OPTIONS | {"endpoints": oarlock_member.url}
 
     def visit():
         with build_opener(ProxyHandler({})).open(opened[0], timeout=PATIENCE) as response:

@@ -16,7 +16,7 @@ from oarlock.library.named.state.structures import Structures
 from oarlock.server.processes import PortReservation
 from oarlock.sync.in_memory import InMemoryMember
 from tests.lab.browser.reader import violations
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, insist
 from tests.ready.dashboards import dashboard, ready_cluster
 
 pytestmark = [pytest.mark.peers, pytest.mark.processes]
@@ -25,7 +25,7 @@ HOSTILE = "<img src=x onerror=\"document.title='taken'\">&amp;#?=/</script>"
 CLICK_AGAIN = """(button, detail) => {
   window.clickedAgain = false;
   const again = ({ clientX, clientY }) => setTimeout(() => {
-    const click = new MouseEvent("click", { bubbles: true, detail });
+    const click = new MouseEvent("click", { bubbles: true, detail, clientX, clientY });
     document.elementFromPoint(clientX, clientY).dispatchEvent(click);
     window.clickedAgain = true;
   }, 300);
@@ -38,6 +38,28 @@ RECORD_OUTCOMES = """(element) => {
   new MutationObserver(record).observe(element, { childList: true });
 }"""
 """A script that keeps the outcomes of all later actions, because the page shows a success only briefly."""
+DISMISS_PROBLEM = """(toast) => new MutationObserver(() => {
+  const [outcome, dismiss] = toast.children;
+  if (!outcome.textContent.startsWith("Problem")) return;
+  const shown = { text: outcome.textContent, isOneLine: toast.offsetHeight < 60 };
+  dismiss.click();
+  window.dismissed = { ...shown, rest: outcome.textContent };
+}).observe(toast, { childList: true, subtree: true })"""
+"""A script that dismisses the next problem, which might expire before a busy machine does that from here."""
+NOTE_CLICK = """(control) => {
+  window.isPressed = false;
+  control.addEventListener("click", () => { window.isPressed = true; }, { once: true });
+}"""
+CHANGE_AND_CLICK = """async (control) => {
+  const { steadily } = await import("./steady.js");
+  const { x, y, width, height } = control.getBoundingClientRect();
+  const point = { clientX: x + width / 2, clientY: y + height / 2 };
+  steadily(() => control.closest("li").remove());
+  const hit = document.elementFromPoint(point.clientX, point.clientY);
+  hit.dispatchEvent(new MouseEvent("click", { bubbles: true, detail: 1, ...point }));
+  return [hit.ariaLabel, document.getElementById("refusal").textContent];
+}"""
+"""A script that removes a row just before a tap on its button. It returns what was hit, and the refusal."""
 
 
 @pytest.fixture
@@ -74,6 +96,17 @@ def row(page, section, text):
     return page.get_by_role("region", name=section, exact=True).get_by_role("row").filter(has_text=text)
 
 
+def press(control):
+    """Click a control until the page accepts that, because a test is quicker than anybody can aim."""
+
+    def is_accepted():
+        control.evaluate(NOTE_CLICK)
+        control.click()
+        assert control.page.evaluate("window.isPressed")
+
+    insist(is_accepted)
+
+
 def outcomes(page, count):
     """Wait until `RECORD_OUTCOMES` has a number of outcomes, and return all that it has."""
     page.wait_for_function("(count) => window.outcomes.length >= count", arg=count, timeout=1000 * PATIENCE)
@@ -94,17 +127,17 @@ def test_a_failed_job_is_found_retried_and_seen_to_finish(member, aside, open_pa
     worker.start()
     with visit(open_page, "--endpoints", member.url) as page:
         expect(row(page, "Queues", "mail")).to_contain_text("dead letters")
-        page.get_by_role("link", name="mail").click()
+        press(page.get_by_role("link", name="mail"))
         queue = page.locator("#queue")
         expect(queue).to_contain_text("1 idle worker")
         failed = queue.locator(".jobs > li", has_text='{"to": "ann"}')
-        failed.get_by_text("LookupError: no such user").click()
+        press(failed.get_by_text("LookupError: no such user"))
         expect(failed.get_by_text(re.compile(r"test_dashboard:\d+ in fail"))).to_be_visible()
         assert violations(page) == []
 
         page.locator("#outcome").evaluate(RECORD_OUTCOMES)
-        page.get_by_role("button", name=f"Retry job {job}").click()
-        page.get_by_role("button", name="1 running").click()
+        press(page.get_by_role("button", name=f"Retry job {job}"))
+        press(page.get_by_role("button", name="1 running"))
         expect(queue.locator(".jobs")).to_contain_text(re.compile(f"Job {job} held by .+/\\d+ for"))
         may_finish.set()
         expect(queue).to_contain_text("No job is running.")
@@ -113,12 +146,12 @@ def test_a_failed_job_is_found_retried_and_seen_to_finish(member, aside, open_pa
         worker.join(PATIENCE)
         assert sent == [{"to": "ann"}]
 
-        page.get_by_role("button", name="1 dead").click()
-        page.get_by_role("button", name=f"Delete job {other}").click()
-        page.get_by_role("button", name="Cancel").click()
-        page.get_by_role("button", name="Delete all").click()
+        press(page.get_by_role("button", name="1 dead"))
+        press(page.get_by_role("button", name=f"Delete job {other}"))
+        press(page.get_by_role("button", name="Cancel"))
+        press(page.get_by_role("button", name="Delete all"))
         assert aside(mail.size) == 1
-        page.get_by_role("button", name="Delete 1 job").click()
+        press(page.get_by_role("button", name="Delete 1 job"))
         assert outcomes(page, 2) == [f"Job {job} was retried.", "Deleted 1 dead letter."]
         assert aside(mail.size) == 0
 
@@ -138,7 +171,7 @@ def test_a_button_that_is_pressed_twice_retries_one_job(member, aside, open_page
             retry.hover()
             # The page sends the second click itself, because a busy machine would delay one from here.
             retry.evaluate(CLICK_AGAIN, clicks)
-            retry.click()
+            press(retry)
             expect(retry).to_have_count(0)
             page.wait_for_function("() => window.clickedAgain")
             assert outcomes(page, place + 1) == retried[: place + 1]
@@ -154,6 +187,90 @@ def test_a_button_that_is_pressed_twice_retries_one_job(member, aside, open_page
         assert aside(dead, mail) == jobs[3:]
 
 
+def middle(control):
+    box = control.bounding_box()
+    return box["x"] + box["width"] / 2, box["y"] + box["height"] / 2
+
+
+def delayed(queue):
+    return [job.id for job in queue.jobs("delayed")]
+
+
+@pytest.mark.parametrize("height", [600, 2000])  # The taller window cannot scroll.
+def test_a_button_stays_under_the_pointer_while_lines_above_it_come_and_go(member, aside, open_page, height):
+    mail = member.client.queue("mail", int)
+    jobs = [aside(lambda hours=hours: mail.put(0, delay=3600 * hours)) for hours in range(1, 6)]
+    with visit(open_page, "--endpoints", member.url, fragment="#queue=mail", height=height) as page:
+        run_now, rows = page.get_by_role("button", name=f"Run now job {jobs[2]}"), page.locator(".jobs > li")
+        run_now.hover()
+        point = middle(run_now)
+        jobs.append(aside(lambda: mail.put(0, delay=1800)))
+        expect(rows).to_have_count(6)
+        assert middle(run_now) == pytest.approx(point, abs=2)
+        for job in (jobs.pop(), jobs.pop(0)):
+            aside(mail.delete, job)
+        expect(rows).to_have_count(4)
+        assert middle(run_now) == pytest.approx(point, abs=2)
+
+        page.locator("#outcome").evaluate(RECORD_OUTCOMES)
+        page.mouse.click(*point)
+        assert outcomes(page, 1) == [f"Job {jobs.pop(1)} was made available."]
+        assert aside(delayed, mail) == jobs
+
+
+def test_a_button_that_has_taken_the_place_of_another_refuses_the_click(member, aside, open_page):
+    mail = member.client.queue("mail", int)
+    jobs = [aside(lambda hours=hours: mail.put(0, delay=3600 * hours)) for hours in range(1, 5)]
+    with visit(open_page, "--endpoints", member.url, fragment="#queue=mail", height=2000) as page:
+        first, second, third, _ = (page.get_by_role("button", name=f"Run now job {job}") for job in jobs)
+        hit, refusal = first.evaluate(CHANGE_AND_CLICK)
+        assert (hit, "did nothing" in refusal) == (f"Run now job {jobs[1]}", True)
+
+        expect(first).to_be_visible()
+        second.hover()
+        point = middle(second)
+        aside(mail.delete, jobs.pop(1))
+        expect(second).to_have_count(0)
+        aside(member.client.set("later").add, "x")
+        expect(row(page, "Sizes", "later")).to_be_visible()  # The pointer has rested for another reading.
+        third.evaluate(NOTE_CLICK)
+        assert middle(third) == pytest.approx(point, abs=2)
+        page.mouse.click(*point)
+        assert not page.evaluate("window.isPressed")
+        assert aside(delayed, mail) == jobs
+
+
+def test_a_failed_poll_leaves_the_traceback_open_and_a_problem_can_be_dismissed(member, aside, open_page):
+    aside(fail, member.client.queue("mail", int), 0, "no such user")
+    with visit(open_page, "--endpoints", member.url, fragment="#queue=mail") as page:
+        press(page.locator(".jobs summary"))
+        page.route(re.compile(r"/(jobs|act)\?"), lambda route: route.fulfill(json={"problem": "no response"}))
+        expect(page.get_by_text("The jobs cannot be read again: no response")).to_be_visible()
+        page.locator("#toast").evaluate(DISMISS_PROBLEM)
+        press(page.get_by_role("button", name="Retry job"))
+        dismissed = page.wait_for_function("() => window.dismissed", timeout=1000 * PATIENCE).json_value()
+        assert dismissed == {"text": "Problem: no response", "isOneLine": True, "rest": ""}
+        page.unroute_all(behavior="wait")
+        expect(page.get_by_text("cannot be read")).to_have_count(0)
+        expect(page.locator(".jobs details code")).to_be_visible()
+
+
+def test_the_exact_match_is_first_and_its_name_leads_to_its_section(member, aside, open_on_phone):
+    def fill():
+        for number in range(31):
+            fail(member.client.queue(f"tenant {number} orders", int), 0, "no such user")
+        member.client.queue("orders", int).put(0, delay=3600)
+
+    aside(fill)
+    with visit(open_on_phone, "--endpoints", member.url, width=390, height=844) as page:
+        page.get_by_label("Filter by name").fill("Orders")
+        for section in ("Queues", "Sizes"):
+            expect(row(page, section, "orders").first.get_by_role("rowheader")).to_have_text("orders")
+        for _ in range(2):
+            press(page.get_by_role("link", name="orders", exact=True))
+            expect(page.locator("#queue h2")).to_be_in_viewport()
+
+
 def test_a_dialog_only_affects_what_it_was_opened_for(member, aside, open_page, monkeypatch):
     # A client in another language may use one owner for all its turns.
     monkeypatch.setattr("oarlock.library.access.Access.new_owner", lambda _: "host/1/owner")
@@ -163,19 +280,19 @@ def test_a_dialog_only_affects_what_it_was_opened_for(member, aside, open_page, 
     with visit(open_page, "--endpoints", member.url, fragment="#queue=mail") as page:
         dialog, outcome = page.get_by_role("dialog"), page.locator("#outcome")
         for verb, past in (("Delete", "deleted"), ("Retry", "retried")):
-            page.get_by_role("button", name=f"{verb} all").click()
+            press(page.get_by_role("button", name=f"{verb} all"))
             expect(dialog).to_contain_text(f"{verb} 1 job")
             aside(mail.clear_dead)
             other = aside(fail, mail, 1, "mailbox full")
-            dialog.get_by_role("button", name=verb).click()
+            press(dialog.get_by_role("button", name=verb))
             expect(outcome).to_contain_text(f"nothing was {past}")
             assert aside(dead, mail) == [other]
 
-        page.get_by_role("button", name="Unlock").click()
+        press(page.get_by_role("button", name="Unlock"))
         aside(lock.__exit__, None)
         lock = member.client.lock("report", ttl=3600)
         aside(lock.__enter__)
-        dialog.get_by_role("button", name="Unlock").click()
+        press(dialog.get_by_role("button", name="Unlock"))
         expect(outcome).to_contain_text("has taken the lock again")
     aside(lock.__exit__, None)  # This raises if the lock was lost.
 
@@ -247,12 +364,12 @@ def test_markup_stays_text_among_20000_structures(member, aside, open_page):
         expect(page.get_by_text("in 20,000 structures")).to_be_visible()
         expect(page.get_by_text("30 of 2,001 are shown")).to_be_visible()
         expect(page.get_by_text(f"The dict {f'dict {HOSTILE}'!r} is full")).to_be_visible()
-        page.get_by_role("link", name=HOSTILE).click()
+        press(page.get_by_role("link", name=HOSTILE))
         expect(page.locator("#queue h2")).to_have_text(HOSTILE)
         expect(page.locator(".jobs summary")).to_have_text(f"LookupError: {HOSTILE}")
-        row(page, "Locks", HOSTILE).get_by_role("button", name="Unlock").click()
+        press(row(page, "Locks", HOSTILE).get_by_role("button", name="Unlock"))
         expect(page.get_by_role("dialog")).to_contain_text(f"Take {HOSTILE} away")
-        page.get_by_role("dialog").get_by_role("button", name="Unlock").click()
+        press(page.get_by_role("dialog").get_by_role("button", name="Unlock"))
         assert lost.wait(PATIENCE)
         assert page.locator("img, body script").count() == 0
         assert page.title().endswith("Oarlock dashboard")
@@ -287,9 +404,10 @@ def test_the_page_works_without_a_quorum(tmp_path, aside, open_page):
             expect(page.locator(".jobs summary")).to_have_text("LookupError: no such user")
             retry = page.get_by_role("button", name=re.compile("Retry job"))
             expect(retry).to_be_disabled()
+            expect(page.locator("#attention")).to_have_text("1 queue needs attention.")
 
             cluster.start("b")
             expect(page.locator("#staleness")).to_be_empty()
             expect(row(page, "Members", "does not answer")).to_have_count(1)
-            retry.click()
+            press(retry)
             expect(page.get_by_role("button", name="1 waiting")).to_be_visible()

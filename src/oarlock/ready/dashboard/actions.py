@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from typing import Annotated, Any, Literal
 
 import msgspec
 
-from oarlock.errors import OarlockError, UsageError
+from oarlock.errors import OarlockError, RequestError, UsageError
 from oarlock.library.named.client.queue_handles import NamedQueue
 from oarlock.library.named.state.job_queue import JobState
 from oarlock.library.remote.client import Cluster
@@ -19,7 +20,10 @@ from oarlock.ready.wording import counted
 _AT_ONCE = 100
 """How many jobs are changed concurrently, so that their commands share a write to the log."""
 
-_Verb = Literal["retried", "deleted"]
+_OUTCOME = re.compile(r"; (nothing was done|(it|the command) may still be applied)")
+"""What an error says about its own command, which need not hold for the others of an action."""
+
+_Verb = Literal["retried", "made available", "deleted"]
 _Ids = Annotated[list[str], msgspec.Meta(max_length=DEAD_MAX)]
 
 
@@ -59,7 +63,9 @@ async def perform(cluster: Cluster, action: Action) -> str:
     verb: _Verb
     match action:
         case Retry() | Delete():
-            verb = "retried" if isinstance(action, Retry) else "deleted"
+            verb = "deleted"
+            if isinstance(action, Retry):
+                verb = "retried" if action.state == "dead" else "made available"
             if reason := await _change(cluster.queue(action.name), verb, job_id(action.id), action.state):
                 raise UsageError(f"job {action.id} was not {verb}, because {reason}")
             return f"Job {action.id} was {verb}."
@@ -81,7 +87,7 @@ async def _change(queue: NamedQueue[Any], verb: _Verb, id_: int, seen: JobState)
     job = await queue.job(id_)
     if job is not None and job.state != seen:
         return f"it is {job.state} by now"
-    if job is None or not await (queue.retry(id_) if verb == "retried" else queue.delete(id_)):
+    if job is None or not await (queue.delete(id_) if verb == "deleted" else queue.retry(id_)):
         return f"it is no longer {seen}"
     return ""
 
@@ -96,12 +102,25 @@ async def _change_dead(queue: NamedQueue[Any], verb: _Verb, ids: list[int]) -> s
         changes = (_change(queue, verb, each, "dead") for each in ids[first : first + _AT_ONCE])
         outcomes = await asyncio.gather(*changes, return_exceptions=True)
         done += outcomes.count("")
-        for error in outcomes:
-            if isinstance(error, OarlockError):
-                raise UsageError(f"{error}. At least {done:,} of {len(ids):,} were {verb}") from error
-            if isinstance(error, BaseException):
+        errors = [each for each in outcomes if isinstance(each, BaseException)]
+        for error in errors:
+            if not isinstance(error, OarlockError):
                 raise error
+        if errors:
+            raise UsageError(_describe_interruption(verb, done, len(ids), errors)) from errors[0]
     if not done:
         raise UsageError(f"nothing was {verb}, because the chosen jobs are no longer dead")
     others = f" {len(ids) - done:,} of the chosen jobs had changed meanwhile." if done < len(ids) else ""
     return f"{verb.capitalize()} {counted(done, 'dead letter')}.{others}"
+
+
+def _describe_interruption(verb: _Verb, done: int, chosen: int, errors: list[BaseException]) -> str:
+    """Say how far an action on many dead letters has come, and why it has not gone on."""
+    unknown = sum(isinstance(each, RequestError) and each.outcome_unknown for each in errors)
+    outcomes = []
+    if done:
+        outcomes.append(f"{done:,} {'was' if done == 1 else 'were'} {verb}")
+    if unknown:
+        outcomes.append(f"{unknown:,} may still be {verb}")
+    outcome = f"of {counted(chosen, 'dead letter')}, {' and '.join(outcomes)}"
+    return f"{outcome if outcomes else f'nothing was {verb}'}: {_OUTCOME.sub('', str(errors[0]))}"

@@ -52,6 +52,11 @@ class Link:
         self._tried = asyncio.Event()
 
     @property
+    def is_answering(self) -> bool:
+        """Whether the member has reported on a connection that is still open."""
+        return self.heartbeat is not None and self.channel is not None and not self.channel.is_closed
+
+    @property
     def is_serving(self) -> bool:
         """Whether the member answers, and has a quorum."""
         return self.heartbeat is not None and not self.heartbeat.problem

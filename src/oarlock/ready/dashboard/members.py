@@ -122,9 +122,14 @@ class Members(Live):
             view["advice"] = (
                 "check that the members run and are reachable, and that the file is this cluster's"
             )
-        if (reading := self._reader.latest) is None or not reading.is_current or self._reader.problem:
-            return view
-        troubled = [each for each in reading.structures.values() if each.needs_attention]
+        self._add_structures(view)
+        return view
+
+    def _add_structures(self, view: dict[str, Any]) -> None:
+        """Add what needs attention as of the latest reading. Only a current one shows that nothing does."""
+        reading = self._reader.latest
+        structures = reading.structures.values() if reading else ()
+        troubled = [each for each in structures if each.needs_attention]
         others = [each for each in troubled if each.summary.kind != "queue"]
         view["findings"] += (
             {
@@ -141,7 +146,12 @@ class Members(Live):
                 view.update(severity="warning", headline=f"The cluster works, but {attention}")
             else:
                 view.update(attention=attention)
-        return view
+        elif view["severity"] == "fine":
+            if self._reader.problem:
+                headline = "The cluster works, but its queues and locks cannot be read."
+                view.update(severity="warning", headline=headline)
+            elif reading is None or not reading.is_current:
+                view.update(severity="info", headline="The cluster works. Reading its queues and locks…")
 
     def _lasting(self, findings: list[dict[str, str]]) -> list[dict[str, str]]:
         now = time.monotonic()

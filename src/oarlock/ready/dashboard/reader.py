@@ -10,7 +10,7 @@ import math
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import islice
+from itertools import islice, pairwise
 from typing import Any, NamedTuple
 
 from oarlock.errors import OarlockError, UsageError
@@ -34,6 +34,7 @@ HISTORIES_MAX = 200
 _REST_FACTOR = 3
 """After a long reading, the reader rests proportionally, so that the member mostly serves the application."""
 _RETRY_SECONDS = 0.2
+"""How soon a failed reading is repeated, and how often the reader checks its choice of a member."""
 _STALENESS = 1.0
 """With a quorum, a result may be this old. The pages of one reading then share one read index."""
 
@@ -81,21 +82,43 @@ class Reader:
         self._opened: dict[str, None] = {}
         """The queues that were opened on the page, the latest one last."""
         self._hurry = asyncio.Event()
+        self._moments: list[float] = []
+        """When each request of the current reading has begun."""
 
     async def run(self) -> None:
-        """Read until cancelled."""
+        """Read until cancelled. Begin again at once if the member falls silent, or its quorum changes."""
         while True:
-            began = time.monotonic()
-            self._hurry.clear()
             self.links.update()
-            try:
-                self.latest, self.problem = await self._read(), ""
-            except OarlockError as error:
-                self.problem = str(error)
-            await asyncio.sleep(min(_REST_FACTOR * (time.monotonic() - began), 10 * PERIOD))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(PERIOD if self.latest else _RETRY_SECONDS):
-                    await self._hurry.wait()
+            source = self._source()
+            async with asyncio.TaskGroup() as tasks:
+                turn = tasks.create_task(self._read_and_rest(source))
+                while not turn.done() and self._source() == source:
+                    await asyncio.wait([turn], timeout=_RETRY_SECONDS)
+                turn.cancel()
+
+    def _source(self) -> tuple[Link, bool] | None:
+        """Return the member to read from and whether it has a quorum, or None."""
+        try:
+            link = self.choose()
+        except Unreachable:
+            return None
+        return link, link.is_serving
+
+    async def _read_and_rest(self, source: tuple[Link, bool] | None) -> None:
+        self._hurry.clear()
+        self._moments = [time.monotonic()]
+        try:
+            self.latest, self.problem = await self._read(), ""
+        except OarlockError as error:
+            if self._source() != source:
+                return
+            self.problem = str(error)
+        # The longest request does not count, because it may have waited for the end of an outage.
+        steps = sorted(end - start for start, end in pairwise([*self._moments, time.monotonic()]))
+        await asyncio.sleep(min(_REST_FACTOR * sum(steps[:-1]), 10 * PERIOD))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_RETRY_SECONDS if self.problem else PERIOD):
+                await self._hurry.wait()
 
     def hurry(self) -> None:
         """Read again soon, because an action has changed something."""
@@ -110,7 +133,7 @@ class Reader:
 
     def choose(self) -> Link:
         """Return the member to read from. It stays the same if possible. Raises `Unreachable`."""
-        answering = [each for each in self.links.by_url.values() if each.heartbeat is not None]
+        answering = [each for each in self.links.by_url.values() if each.is_answering]
         if not answering:
             raise Unreachable("no member answers")
         if self._link is None or self._link not in answering or not self._link.is_serving:
@@ -145,6 +168,7 @@ class Reader:
     async def _page(self, link: Link, staleness: float, first: str | None) -> Overview | None:
         if first is None:
             return None
+        self._moments.append(time.monotonic())
         try:
             return await self.query(link, staleness, Structures.overview, first)
         except UsageError as error:

@@ -15,6 +15,7 @@ from oarlock.library.named.state.job_queue import JobState
 from oarlock.library.named.state.structures import Structures
 from oarlock.library.named.state.summaries import Summary
 from oarlock.ready.dashboard.history import Sample
+from oarlock.ready.dashboard.links import Link, Unreachable
 from oarlock.ready.dashboard.reader import Explained, Reader, Reading
 from oarlock.ready.inspection import job_rows
 from oarlock.ready.wording import json_text, shortened
@@ -32,13 +33,26 @@ _SPARK_SAMPLES = 60
 
 
 def structures_view(reader: Reader, wanted: str, opened: str) -> dict[str, Any]:
-    """Return the tables for the names that contain `wanted`, and the plots of the queue `opened`."""
+    """Return the tables for the names that contain `wanted`, and the plots of the queue `opened`.
+
+    A name that equals `wanted` is first, because no filter could single it out.
+    """
     if (reading := reader.latest) is None:
         return {"problem": reader.problem, "age": None}
     wanted = wanted.strip().casefold()
+
+    def is_exact(name: str) -> bool:
+        return name.strip().casefold() == wanted
+
     matching = [each for name, each in reading.structures.items() if wanted in name.casefold()]
+    matching.sort(key=lambda each: not is_exact(each.summary.name))
+    summaries = (each.summary for each in matching)
+    fullest = nlargest(SIZES_MAX, summaries, lambda each: (is_exact(each.name), _fullness(each)))
     queues = [each for each in matching if each.summary.kind == "queue"]
     holders = [each for each in reading.holders if wanted in f"{each.name}\0{each.owner}".casefold()]
+    busiest = nsmallest(
+        HOLDERS_MAX, holders, lambda each: (not is_exact(each.name), -each.waiters, each.name)
+    )
     totals = reading.totals
     return {
         "problem": reader.problem,
@@ -47,13 +61,9 @@ def structures_view(reader: Reader, wanted: str, opened: str) -> dict[str, Any]:
         "current": reading.is_current,
         "totals": totals and {"count": totals.count, "bytes": totals.bytes, "limit": totals.limit},
         "queues": _table(len(queues), [_queue(reader, each, _SPARK_SAMPLES) for each in queues[:QUEUES_MAX]]),
-        "sizes": _table(len(matching), nlargest(SIZES_MAX, (each.summary for each in matching), _fullness)),
+        "sizes": _table(len(matching), fullest),
         "locks": _table(
-            len(holders),
-            [
-                {**msgspec.structs.asdict(each), "token": str(each.token)}
-                for each in nsmallest(HOLDERS_MAX, holders, lambda each: (-each.waiters, each.name))
-            ],
+            len(holders), [{**msgspec.structs.asdict(each), "token": str(each.token)} for each in busiest]
         ),
         "unused": _unused(reader, reading),
         "opened": _opened(reader, reading, opened),
@@ -119,7 +129,17 @@ async def dead_view(reader: Reader, queue: str) -> dict[str, Any]:
 
 async def _pages(reader: Reader, queue: str, state: JobState, count: int) -> list[Page]:
     """Read a listing until it has `count` jobs. With a quorum, it reflects every action that has ended."""
-    link, pages, first = reader.choose(), list[Page](), None
+    link = reader.choose()
+    try:
+        return await _pages_of(link, reader, queue, state, count)
+    except Unreachable:
+        if (other := reader.choose()) is link:
+            raise
+    return await _pages_of(other, reader, queue, state, count)
+
+
+async def _pages_of(link: Link, reader: Reader, queue: str, state: JobState, count: int) -> list[Page]:
+    pages, first = list[Page](), None
     staleness = 0.0 if link.is_serving else math.inf
     for _ in range(_PAGES_MAX):
         pages.append(await reader.query(link, staleness, Structures.queue_jobs, queue, state, first))

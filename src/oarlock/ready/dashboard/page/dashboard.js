@@ -8,6 +8,7 @@ import { View, section } from "./live.js";
 import { Poll, Table, ask, button, counted, duration, fill, number, rate, size } from "./parts.js";
 import { drawSparkline, sparkline } from "./plots.js";
 import { QueueSection } from "./queue.js";
+import { refusal, reveal, steadily } from "./steady.js";
 
 const PERIOD = 1000;
 const OLD = 15; // seconds after which the page states the age of a reading
@@ -46,7 +47,15 @@ class Dashboard extends View {
     addEventListener("hashchange", () => this.poll.now());
   }
 
+  growOld(problem, advice) {
+    steadily(() => super.growOld(problem, advice));
+  }
+
   draw(cluster) {
+    steadily(() => this.drawCluster(cluster));
+  }
+
+  drawCluster(cluster) {
     super.draw(cluster.admin ? cluster : { ...cluster, members: [] });
     document.title = `${cluster.severity === "fine" ? "" : "⚠ "}Oarlock dashboard`;
     say(this.attention, cluster.attention);
@@ -77,13 +86,16 @@ class Dashboard extends View {
       this.drawQueues(found.queues, isOld, found.totals ? none("queues") : own);
       this.drawLocks(found.locks, none("held locks"));
       this.drawSizes(found.sizes, found.totals, found.totals ? none("structures") : own);
-      if (this.opened.draw(found.opened)) this.opened.title.focus();
+      this.opened.draw(found.opened);
     }
     for (const each of this.stored.querySelectorAll(".act")) each.disabled = isOld;
   }
 
   drawQueues(table, isOld, empty) {
-    const make = ({ name }) => this.queues.row(html("a", { href: `#${new URLSearchParams({ queue: name })}` }, name), html("span"), "", sparkline());
+    const make = ({ name }) => {
+      const onclick = () => name === this.opened.queue?.name && reveal(this.opened.title);
+      return this.queues.row(html("a", { href: `#${new URLSearchParams({ queue: name })}`, onclick }, name), html("span"), "", sparkline());
+    };
     this.queues.draw(table, empty, nameOf, make, (row, queue) => {
       const [, status, , trend] = row.children;
       const labels = [...new Set(queue.reasons.map((reason) => reason.label))];
@@ -148,7 +160,7 @@ function stalenessOf({ problem, age, current, source, queues }) {
 }
 
 const dashboard = new Dashboard();
-dashboard.main.append(dashboard.actions.dialog, dashboard.actions.outcome);
+dashboard.main.append(dashboard.actions.dialog, html("div", { id: "toasts" }, refusal, dashboard.actions.message));
 document.body.append(dashboard.header, dashboard.main);
 dashboard.run();
 dashboard.poll.now();

@@ -1,11 +1,9 @@
 // What the sections of the dashboard share: formats, tables, and requests to the program.
 
 import { html, say, set } from "./dom.js";
+import { steadily } from "./steady.js";
 
 const TIMEOUT = 30000; // milliseconds
-const STILL = 700; // milliseconds for which nothing moves after a press, which is longer than a double click
-
-let stillUntil = 0;
 
 export function number(value) {
   return value.toLocaleString("en-US");
@@ -73,24 +71,9 @@ export class Table {
   }
 }
 
-/** Create a button that changes the cluster. It ignores the second click of a double click, which was aimed at something else. */
+/** Create a button that changes the cluster. */
 export function button(label, press, kind = "act") {
-  return html("button", { type: "button", class: kind, onclick: (event) => event.detail > 1 || press() }, label);
-}
-
-/** Change the page. If the focused element goes away, the focus passes to the nearest row, or else to the section. */
-function keepFocus(change) {
-  const focused = document.activeElement;
-  const row = focused.closest("li, tr");
-  const rows = row ? [...row.parentElement.children] : [];
-  const place = rows.indexOf(row);
-  // The next row's button does not get the focus, because a key that is held down would press it.
-  const heirs = [focused, ...rows.slice(place + 1), ...rows.slice(0, place).reverse(), focused.closest("section")];
-  const isShown = (element) => element && element !== document.body && element.getClientRects().length > 0;
-  change();
-  const heir = isShown(document.activeElement) ? null : heirs.find(isShown);
-  if (heir && heir !== focused) heir.tabIndex = -1;
-  heir?.focus({ preventScroll: true });
+  return html("button", { type: "button", class: kind, onclick: press }, label);
 }
 
 /** Show how much of a limit is used. */
@@ -107,11 +90,6 @@ export async function ask(path, parameters = {}, options = {}) {
   return answer.json();
 }
 
-/** Delay all drawing for a moment, so that no other row moves under a pointer or a finger that presses twice. */
-export function holdStill() {
-  stillUntil = performance.now() + STILL;
-}
-
 /** Repeats a request while the page is visible. Only the answer to the latest one is drawn. */
 export class Poll {
   constructor(period, request, draw) {
@@ -123,9 +101,8 @@ export class Poll {
     clearTimeout(this.timer);
     const turn = ++this.turn;
     const answer = await Promise.resolve(this.request()).catch(() => ({ problem: "this page has lost its connection" }));
-    while (performance.now() < stillUntil) await new Promise((done) => setTimeout(done, stillUntil - performance.now()));
     if (turn !== this.turn) return;
     if (!document.hidden) this.timer = setTimeout(() => this.now(), this.period);
-    if (answer) keepFocus(() => this.draw(answer));
+    if (answer) steadily(() => this.draw(answer));
   }
 }

@@ -3,6 +3,7 @@
 import { each, html, say, set } from "./dom.js";
 import { Poll, ask, button, counted, duration, keyed, number, rate } from "./parts.js";
 import { Plot } from "./plots.js";
+import { reveal, steadily } from "./steady.js";
 
 const PERIOD = 2000;
 const STATES = ["waiting", "delayed", "running", "dead"];
@@ -20,7 +21,7 @@ export class QueueSection {
       new Plot("Jobs per second", { added: "added", done: "done", failed: "failed" }, rate),
       new Plot("Age", { oldest: "oldest waiting job" }, duration),
     ];
-    this.tabs = STATES.map((state) => html("button", { type: "button", onclick: () => this.list(state) }));
+    this.tabs = STATES.map((state) => html("button", { type: "button", onclick: () => steadily(() => this.list(state)) }));
     this.bulk = html(
       "span",
       { class: "bulk" },
@@ -47,12 +48,12 @@ export class QueueSection {
     this.poll = new Poll(PERIOD, request, (found) => this.drawJobs(found));
   }
 
-  /** Show a queue, or nothing for null. Return whether it is another one than before. */
+  /** Show a queue, or nothing for null. */
   draw(queue) {
     const isNew = queue !== null && queue.name !== this.queue?.name;
     this.queue = queue;
     this.element.hidden = queue === null;
-    if (queue === null) return false;
+    if (queue === null) return;
     say(this.title, queue.name);
     say(this.workers, queue.idle === null ? "" : counted(queue.idle, "idle worker"));
     each(this.reasons, queue.reasons, () => html("li", {}, html("span"), html("p", { class: "advice" })), (item, reason) => {
@@ -64,7 +65,7 @@ export class QueueSection {
     STATES.forEach((state, place) => say(this.tabs[place], `${number(queue[state])} ${state}`));
     if (isNew) this.list(queue.reasons.find((reason) => reason.state)?.state ?? STATES.find((state) => queue[state]) ?? "waiting");
     this.bulk.hidden = this.state !== "dead" || queue.dead === 0;
-    return isNew;
+    if (isNew) reveal(this.title);
   }
 
   list(state) {
@@ -82,6 +83,8 @@ export class QueueSection {
   }
 
   drawJobs({ jobs = [], more = false, errors = [], examined = 0, problem }) {
+    // The list stays, because somebody may be reading a traceback in it.
+    if (problem) return say(this.note, `The jobs cannot be read${this.jobs.children.length ? " again" : ""}: ${problem}`);
     // With a single job, the summary would only repeat its error.
     each(this.errors, examined > 1 ? errors : [], () => html("li", {}, html("b"), html("code")), (item, [error, count]) => {
       say(item.children[0], `${number(count)} of ${examined < this.queue?.[this.state] ? "the first " : ""}${number(examined)}`);
@@ -90,7 +93,7 @@ export class QueueSection {
     keyed(this.jobs, jobs, (job) => job.id, () => this.makeJob(), drawJob);
     this.more.hidden = !more || this.count >= JOBS_MAX;
     const rest = more && this.more.hidden ? `oarlock replica jobs NAME --${this.state} --limit 0 lists all.` : "";
-    say(this.note, problem ? `The jobs cannot be read: ${problem}` : jobs.length ? rest : `No job is ${this.state}.`);
+    say(this.note, jobs.length ? rest : `No job is ${this.state}.`);
   }
 
   makeJob() {
@@ -115,7 +118,7 @@ export class QueueSection {
   async confirmDead(act, verb, effect) {
     const { name } = this.queue;
     const { ids, more, problem } = await ask("dead", { queue: name }).catch((error) => ({ problem: error.message }));
-    if (problem) return this.actions.tell(`The dead letters cannot be read: ${problem}`, true);
+    if (problem) return this.actions.tell(`The dead letters cannot be read: ${problem}`, "problem");
     if (ids.length === 0) return this.actions.tell(`${name} has no dead letters any more.`);
     const which = more ? `first ${counted(ids.length, "dead letter")}` : "dead letters";
     const rest = more ? `\nThere are more. oarlock replica ${verb.toLowerCase()} NAME --dead covers all.` : "";
