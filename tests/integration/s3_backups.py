@@ -1,5 +1,7 @@
 """Three members on SQLite back up to rclone's S3 server, through kills, an outage and the loss of all disks.
 
+In the end, they also ship their log there.
+
 unshare -r --net --mount --pid --mount-proc --kill-child python -m tests.integration.s3_backups DIRECTORY
 """
 
@@ -29,6 +31,7 @@ from oarlock.library.backup.catalog import Catalog
 from oarlock.library.backup.places import StoreFailure
 from oarlock.library.backup.store import BackupStore, open_backup
 from oarlock.library.backup_file import write_backup
+from oarlock.library.past.replay import newest_snapshot
 from oarlock.library.replica import Replica
 from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.snapshot_file import Label
@@ -91,7 +94,7 @@ def start_store() -> subprocess.Popen[bytes]:
     return server
 
 
-def run_member(name: str) -> None:
+def run_member(name: str, options: dict[str, float]) -> None:
     """Run a member. If the file `hold` exists, it freezes after the next part that it uploads."""
     upload = s3fs.S3File._upload_chunk
 
@@ -111,7 +114,7 @@ def run_member(name: str) -> None:
             initial_cluster={each: f"http://127.0.0.1:{port}" for each, port in PORTS.items()},
             serve=f"http://127.0.0.1:{PORTS[name] + 100}",
             monitor=PORTS[name] + 200,
-            backups=oarlock.Backups(LOCATION, every=2, keep=2, restore=True),
+            backups=oarlock.Backups(LOCATION, **{"every": 2, "keep": 2, "restore": True} | options),
         ) as replica:
             raise await replica.failed
 
@@ -150,11 +153,19 @@ def wait_for_backup(orders: int) -> None:
     wait_for(has_them)
 
 
+def count_in_location() -> int:
+    """Return how many orders the server's files have. Members could not be forked after a use of s3fs."""
+    shutil.rmtree("trial", ignore_errors=True)
+    oarlock.restore(FILES, "trial", name="x", initial_cluster="x=http://127.0.0.1:1")
+    oarlock.replay(shop := Shop(), newest_snapshot(Path("trial")))
+    return shop.count()
+
+
 class Members(dict[str, multiprocessing.Process]):
-    def start(self) -> None:
+    def start(self, **options: float) -> None:
         for name in PORTS.keys() - self.keys():
             self[name] = multiprocessing.get_context("fork").Process(
-                target=run_member, args=[name], daemon=True
+                target=run_member, args=[name, options], daemon=True
             )
             self[name].start()
 
@@ -171,6 +182,34 @@ class Members(dict[str, multiprocessing.Process]):
         [held] = Path().glob("held-*")
         held.unlink()
         return orders, held.name[-1]
+
+
+def ship_and_restore_the_log(members: Members) -> None:
+    def pieces() -> set[Path]:
+        return set(FILES.glob("*.pieces/*.piece"))
+
+    members.kill(*PORTS)
+    members.start(log_every=0.2, every=3600)
+    for _ in range(2):  # The kill may have left a gap, and a backup may then have the first order.
+        orders = order()
+        wait_for(lambda: count_in_location() == orders)  # noqa: B023
+    members.kill(*PORTS)
+    shutil.rmtree("disks")
+    oarlock.replay(newest := Shop(), backups()[-1])
+    assert newest.count() < orders
+    members.start(log_every=0.2)
+    assert order() == orders + 1
+    print("new members came back with the shipped log", flush=True)
+
+    wait_for_backup(orders + 1)
+    earlier = pieces()
+    wait_for_backup(order())
+    wait_for(lambda: pieces() - earlier)
+    later = pieces() - earlier
+    for _ in range(2):
+        wait_for_backup(order())
+    wait_for(lambda: later - pieces())
+    print("pieces were pruned with their backup", flush=True)
 
 
 def main(members: Members) -> None:
@@ -213,8 +252,14 @@ def main(members: Members) -> None:
     assert set(before) < set(backups())
     print(f"new members came back with {newest.count()} orders from {before[-1].name}", flush=True)
 
+    ship_and_restore_the_log(members)
+
     url = f"{LOCATION}/{before[-1].name}"
     assert run(["inspect", url]) == 0
+    assert (
+        run(["replica", "restore", LOCATION, "all", "--name=x", "--initial-cluster=x=http://127.0.0.1:1"])
+        == 0
+    )
     assert run(["replica", "restore", url, "copy", "--name=x", "--initial-cluster=x=http://127.0.0.1:1"]) == 0
     # A small file is uploaded in one request, and the server then keeps a checksum of it.
     write_backup(Path("small"), Snapshot(1, 1, Configuration()), [b"state"])

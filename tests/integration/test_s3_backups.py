@@ -18,7 +18,7 @@ def test_a_cluster_comes_back_from_s3_after_kills_an_outage_and_the_loss_of_all_
     program = [sys.executable, "-m", "tests.integration.s3_backups", tmp_path]
     done = subprocess.run([*NAMESPACE, *program], cwd=ROOT, capture_output=True, text=True, timeout=550)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "new members came back" in done.stdout
+    assert "new members came back with the shipped log" in done.stdout
     assert "dummy-secret" not in done.stderr
 
 
