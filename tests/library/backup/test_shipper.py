@@ -80,9 +80,13 @@ class Moody(oarlock.StateMachine):
         return self.value
 
 
+def schedule_of(member):
+    return member._access._components.backup_status.__self__
+
+
 def shipper_of(member):
     """A file appears a moment before its writer knows that, and a stop would then write it again."""
-    return member._access._components.backup_status.__self__._shipper
+    return schedule_of(member)._shipper
 
 
 class Shelf:
@@ -224,6 +228,11 @@ async def test_members_refuse_to_restore_up_to_a_gap_by_themselves(fleet, shelf)
     shelf.pieces()[1].unlink()
     with pytest.raises(oarlock.DataDirError, match=f"replica restore {shelf.path} --accept-loss"):
         await fleet.start("a", backups=shelf())
+    [left] = fleet.directory.iterdir()  # The advice has to work in the directory that the member has left.
+    arguments = {"name": "a", "initial_cluster": "a=http://127.0.0.1:1", "machine": Counter()}
+    oarlock.restore(shelf.path, left, **arguments, accept_loss=True)
+    oarlock.replay(restored := Counter(), newest_snapshot(left))
+    assert restored.value == 11
 
 
 async def test_the_command_line_restores_a_location_up_to_a_time_or_only_a_file(fleet, shelf, capsys):
@@ -383,7 +392,8 @@ async def test_members_that_list_different_pieces_wait_until_they_agree(fleet, s
     assert [await fleet[name].query(Counter.read) for name in "abc"] == [1111] * 3
 
 
-async def test_a_copy_of_the_disks_is_reported_and_never_spliced(fleet, shelf):
+async def go_back_to_older_disks(fleet, shelf):
+    """Ship the values 2, 12 and 22, and leave disks with the first. Return the pieces that those lack."""
     await fleet.start("a", backups=shelf())
     await shelf.add(fleet["a"], Counter)
     await shelf.add(fleet["a"], Counter)
@@ -393,8 +403,12 @@ async def test_a_copy_of_the_disks_is_reported_and_never_spliced(fleet, shelf):
     for _ in range(2):
         await shelf.add(fleet["a"], Counter, 10)
     await lose(fleet)
-    first_of_original = shelf.pieces()[1]
     copy.rename(fleet.directory)
+    return shelf.pieces()[1:]
+
+
+async def test_a_copy_of_the_disks_is_reported_and_never_spliced(fleet, shelf):
+    first_of_original, _ = await go_back_to_older_disks(fleet, shelf)
     await fleet.start("a", backups=shelf())
     await until(lambda: "has entries that this cluster lacks" in fleet["a"].status().machine.backups.conflict)
     assert fleet["a"].status().machine.backups.overdue
@@ -405,6 +419,30 @@ async def test_a_copy_of_the_disks_is_reported_and_never_spliced(fleet, shelf):
     assert shelf.restore(Counter, accept_loss=True) == 2
     first_of_original.unlink()
     assert shelf.restore(Counter, accept_loss=True) == 102
+
+
+async def test_a_backup_of_a_copy_neither_hides_nor_prunes_the_log_of_the_original(fleet, shelf, monkeypatch):
+    monkeypatch.setattr(shipper, "_RELIST_SECONDS", 0.0)
+    originals = await go_back_to_older_disks(fleet, shelf)
+    await fleet.start("a", backups=shelf())
+    await until(lambda: fleet["a"].status().machine.backups.conflict)
+    for _ in range(5):  # The copy's log gets longer than the original's.
+        await shelf.add(a := fleet["a"], Counter, 100)
+    schedule_of(a)._settings = shelf(every=0.1, keep=1)
+    await until(lambda: "are not pruned" in a.status().machine.backups.problem)
+    for _ in range(2):  # The first of these listings may have begun before the backup.
+        listed_at = shipper_of(a)._listed_at
+        await until(lambda: shipper_of(a)._listed_at > listed_at)  # noqa: B023
+    assert originals[0].name in a.status().machine.backups.conflict
+    await lose(fleet)
+    with pytest.raises(oarlock.DataDirError, match="only has the writes of one"):
+        await fleet.start("a", backups=shelf())
+    with pytest.raises(oarlock.UsageError, match="only has the writes of one"):
+        shelf.restore(Counter)
+    assert shelf.restore(Counter, accept_loss=True) == 502
+    for each in (shelf.backups()[-1], *set(shelf.pieces()[1:]).difference(originals)):
+        each.unlink()
+    assert shelf.restore(Counter) == 22
 
 
 async def test_a_folder_is_pruned_with_its_backup_but_for_what_continues_the_next(fleet, shelf, monkeypatch):

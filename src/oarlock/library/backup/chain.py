@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
+from oarlock.errors import IncompatibleCode
 from oarlock.library.backup.pieces import DamagedPiece, ListedPiece, Piece
 from oarlock.library.backup_file import BackupFile
 from oarlock.node.history import landmark_of
@@ -37,6 +39,39 @@ class Interruption(Exception):
         self.index, self.is_at_end = index, is_at_end
 
 
+class Fork(NamedTuple):
+    """Two pieces that have different entries, first at `log_index`."""
+
+    log_index: int
+    one: ListedPiece
+    other: ListedPiece
+
+    def __str__(self) -> str:
+        return (
+            f"{self.one.path} and {self.other.path} are from two copies of the cluster, which differ from "
+            f"index {self.log_index} on"
+        )
+
+
+def find_fork(pieces: Sequence[ListedPiece], read: Callable[[ListedPiece], Piece]) -> Fork | None:
+    """Compare the sorted pieces that overlap. A single cluster writes few of those, so this reads little."""
+    furthest: ListedPiece | None = None
+    for each in pieces:
+        if furthest is not None and each.first <= furthest.last:
+            with suppress(DamagedPiece, IncompatibleCode):
+                index = _first_difference(read(furthest), read(each), each.first, furthest.last)
+                if index is not None:
+                    return Fork(index, furthest, each)
+        if furthest is None or each.last > furthest.last:
+            furthest = each
+    return None
+
+
+def _first_difference(one: Piece, other: Piece, first: int, last: int) -> int | None:
+    pairs = zip(one.between(first, last), other.between(first, last), strict=False)
+    return next((ours.index for ours, theirs in pairs if ours != theirs), None)
+
+
 def follow(
     backup: BackupFile, pieces: Sequence[ListedPiece], read: Callable[[ListedPiece], Piece]
 ) -> Iterator[Stretch]:
@@ -55,15 +90,13 @@ def follow(
             damaged.append((listed, str(error)))
             continue
         if not chain.leads_to(piece):
-            foreign = foreign or f"{listed.path} is from another copy of the cluster"
-        elif (fork := chain.first_difference(piece)) is not None:
-            index, other = fork
-            yield from chain.release(index - 1)
-            raise Interruption(
-                f"{other.path} and {listed.path} are from two copies of the cluster, which differ from index "
-                f"{index} on (move the wrong one away to follow the other)",
-                index - 1,
+            foreign = foreign or (
+                f"{listed.path} is from another copy of the cluster than the backup or the pieces since "
+                "(move the wrong copy's backups and pieces away to follow the other)"
             )
+        elif (fork := chain.fork_with(listed, piece)) is not None:
+            yield from chain.release(fork.log_index - 1)
+            raise Interruption(f"{fork} (move the wrong one away to follow the other)", fork.log_index - 1)
         else:
             yield from chain.release(listed.first - 1)
             chain.extend(listed, piece)
@@ -104,16 +137,12 @@ class _Chain:
         known = [checksum for index, _, checksum in self._backup.label.landmarks if index == saved.index]
         return own.term == saved.term and (own.checksum in known if any(known) else time == saved.time)
 
-    def first_difference(self, piece: Piece) -> tuple[int, ListedPiece] | None:
-        """Return the first index at which a piece has another entry, and the piece that it contradicts."""
-        for listed, each in self._held:
-            first = max(each.first, piece.previous.index + 1)
-            if first > each.last:
-                continue
-            pairs = zip(each.piece.between(first, each.last), piece.between(first, each.last), strict=False)
-            for ours, theirs in pairs:
-                if ours != theirs:
-                    return ours.index, listed
+    def fork_with(self, listed: ListedPiece, piece: Piece) -> Fork | None:
+        """Return where a piece first contradicts the chain."""
+        for held, each in self._held:
+            first = max(each.first, listed.first)
+            if first <= each.last and (index := _first_difference(each.piece, piece, first, each.last)):
+                return Fork(index, held, listed)
         return None
 
     def extend(self, listed: ListedPiece, piece: Piece) -> None:

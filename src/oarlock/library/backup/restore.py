@@ -33,6 +33,8 @@ from oarlock.storage.snapshot_file import Label
 _log = logging.getLogger("oarlock.library")
 
 _SQLITE_MAGIC = b"SQLite format 3\0"
+_LEFT_BY_REFUSAL = ("LOCK",)
+"""What a member leaves in its directory when it gives up a restore, and asks for one by hand."""
 
 
 def restore(
@@ -134,6 +136,8 @@ def restore_location(
         if not accept_loss:
             raise UsageError(incomplete)
         pieces = []  # Commands would do something else to that state than they did.
+    if not accept_loss and (fork := store.describe_fork_before(base, store.catalog())):
+        raise UsageError(fork)
 
     def build(path: Path) -> Reached:
         (work := path / "replay").mkdir(parents=True)
@@ -147,7 +151,7 @@ def restore_location(
         _fill_from(saved, origin, reached.digest, path)
         return reached
 
-    return create_directory(data_dir, build, label="data_dir")
+    return create_directory(data_dir, build, label="data_dir", beside=_LEFT_BY_REFUSAL)
 
 
 def _choose_backup(store: BackupStore, origin: BootstrapArguments, until: Until) -> Listed:
@@ -183,7 +187,7 @@ def restore_member(
     backup: BackupFile,
     data_dir: Path,
     origin: BootstrapArguments,
-    beside: Collection[str] = (),
+    beside: Collection[str] = _LEFT_BY_REFUSAL,
     digest: str = "",
 ) -> int:
     """Do the work of `restore` for a file, in a directory that may already contain the names in `beside`.

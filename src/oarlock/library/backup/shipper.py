@@ -111,6 +111,8 @@ class LogShipper:
         self._gap_since = math.inf
         self._problem = self._logged = self.conflict = ""
         self._conflict_since = math.inf
+        self._foreign: set[ListedPiece] = set()
+        """The pieces that `conflict` is about. They stay foreign after a backup, and after a compaction."""
         self._keeps_entries = False
         machine.on_applied = self._tail.add
         subscribe(runtime, Shipped, self._hear)
@@ -225,15 +227,18 @@ class LogShipper:
 
     async def _list(self, newest: Listed) -> None:
         runtime, store = self._runtime, self._store
-        pieces = await store.call(store.pieces_after, newest)
+        after = min([newest.log_index, *(each.last - 1 for each in self._foreign)])
+        pieces = await store.call(store.pieces_after, newest._replace(log_index=after))
         if any(each.last > runtime.commit_index for each in pieces):
             await runtime.configuration_barrier()
-        reach, conflict = Reach(newest.log_index), ""
+        reach, foreign = Reach(newest.log_index), list[ListedPiece]()
         for each in pieces:
             if self._is_foreign(each):
-                conflict = conflict or f"{store.path_of(each.path)} has entries that this cluster lacks"
+                foreign.append(each)
             else:
                 reach = reach.after(each)
+        self._foreign = set(foreign)
+        conflict = f"{store.path_of(foreign[0].path)} has entries that this cluster lacks" if foreign else ""
         if conflict and not self.conflict:
             _log.warning(
                 "%s: it has gone back to older disks, or a copy of its disks has run. Stop that copy, and "
@@ -249,7 +254,7 @@ class LogShipper:
         if piece.last > self._runtime.commit_index:
             return True
         own = landmark_at(self._runtime.raft.log, piece.last)
-        return own is not None and own.checksum not in (0, piece.checksum)
+        return own.checksum != piece.checksum if own and own.checksum else piece in self._foreign
 
     async def ship(self) -> None:
         """Write what this member has applied, and the store lacks. Raises `OarlockError`."""

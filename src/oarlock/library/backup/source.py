@@ -157,7 +157,8 @@ class StoreSource:
             return ""  # The restore reports the damage.
         if footer.label and (incomplete := describe_incomplete(path, footer.label)):
             return incomplete
-        return self._describe_removed(footer.stored.snapshot.configuration, path)
+        saved = footer.stored.snapshot.configuration
+        return self._describe_removed(saved, path) or store.describe_fork_before(newest, catalog)
 
     def _describe_removed(self, saved: Configuration, path: str) -> str:
         if self._has_file and (gone := removed_member(self._origin.members, saved)):
@@ -189,7 +190,7 @@ class StoreSource:
         except StorageError as error:
             raise StorageError(
                 f"{error}. It is the newest backup, so no cluster is bootstrapped. To go back to the one "
-                "before, and lose the writes between them, move this file away"
+                "before, and lose any later writes that were not shipped, move this file away"
             ) from None
 
     def _replay(self, offer: Offer) -> Offer | None:

@@ -6,10 +6,11 @@ import asyncio
 import re
 import secrets
 import weakref
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import cast
 
@@ -17,6 +18,7 @@ from oarlock.errors import StorageError
 from oarlock.host.clock import monotonic
 from oarlock.host.concurrency.threads import start_thread
 from oarlock.library.backup.catalog import Catalog, Listed
+from oarlock.library.backup.chain import Fork, find_fork
 from oarlock.library.backup.pieces import (
     DamagedPiece,
     ListedPiece,
@@ -224,9 +226,11 @@ class BackupStore:
             if all(each.name in names for each in earlier):
                 raise
             return  # Another member is pruning, and the next backup deletes what it leaves.
-        spared = self._last_complete(new)
-        obsolete = catalog.obsolete(new, keep, provisional)
-        self._remove(each.name for each in obsolete if each in self._footers and each != spared)
+        obsolete = [each for each in catalog.obsolete(new, keep, provisional) if each in self._footers]
+        pairs = (pair for pair in pairwise(catalog.all_of(new.history, *provisional)) if pair[0] in obsolete)
+        forked_logs = {pair: found for pair in pairs if (found := self._fork_in(pair, catalog))}
+        spared = {self._last_complete(new)}.union(*forked_logs)
+        self._remove(each.name for each in obsolete if each not in spared)
         self._remove(_unfinished(before, new.history))
         self._prune_pieces(new, provisional)
         if fork is not None:
@@ -234,6 +238,11 @@ class BackupStore:
                 f"{self.path_of(fork.name)} has entries that this cluster lacks: it has gone back to older "
                 "disks, or a copy of its disks has run. That backup and the earlier ones are not pruned. "
                 "Restore it, or move all of them away"
+            )
+        if forked_logs:
+            raise StorageError(
+                f"in {self.name}, {min(forked_logs.values())}. Their backups are not pruned until you move "
+                "the wrong copy's pieces away"
             )
 
     def _last_complete(self, new: Listed) -> Listed | None:
@@ -279,9 +288,29 @@ class BackupStore:
 
         Any folder of its history may have some, because the log is also shipped while a backup is written.
         """
-        folders = map(folder_of, with_folders(self.catalog(), backup.history))
-        found = (each for folder in folders for name, each in self._files_in(folder) if name == each.name)
-        return sorted(each for each in found if each.last > backup.log_index)
+        pieces = self._pieces_of(with_folders(self.catalog(), backup.history))
+        return [each for each in pieces if each.last > backup.log_index]
+
+    def describe_fork_before(self, backup: Listed, catalog: Catalog) -> str:
+        """Return why a backup may lack writes that were shipped since the one before it, or ""."""
+        fork = self._fork_in([*catalog.before(backup)[:1], backup], catalog)
+        if fork is None or fork.log_index > backup.log_index:  # A replay stops at a later one.
+            return ""
+        return (
+            f"in {self.name}, {fork}, and {backup.name} only has the writes of one. Move the wrong copy's "
+            "backups and pieces away. To restore that backup anyway, use `oarlock replica restore "
+            "--accept-loss`, or accept_loss=True"
+        )
+
+    def _fork_in(self, backups: Sequence[Listed], catalog: Catalog) -> Fork | None:
+        """Compare the pieces of successive backups, as far as those have the last one's history."""
+        history = backups[-1].history
+        pieces = self._pieces_of(each for each in with_folders(catalog, history) if each in backups)
+        return find_fork(pieces, partial(self.read_piece, history))
+
+    def _pieces_of(self, backups: Iterable[Listed]) -> list[ListedPiece]:
+        folders = map(folder_of, backups)
+        return sorted(each for it in folders for name, each in self._files_in(it) if name == each.name)
 
     def _files_in(self, folder: str) -> list[tuple[str, ListedPiece]]:
         """Return the names of the pieces in a folder, and of their unfinished uploads."""
