@@ -103,9 +103,10 @@ def test_importing_oarlock_is_fast_because_it_loads_no_other_module() -> None:
 
 @pytest.mark.parametrize("adapter", ["celery", "django"])
 def test_an_adapter_imports_only_the_public_api(adapter: str) -> None:
-    """The exceptions have nothing to do with a cluster: they export names and hide tokens."""
-    public = ("oarlock.batteries", "oarlock.errors", "oarlock.sync")
-    for path in (Path(oarlock.__file__).parent / adapter).rglob("*.py"):
+    """The exceptions export names, hide tokens, or are shared by the adapters and follow the same rule."""
+    public = ("oarlock.batteries", "oarlock.errors", "oarlock.sync", "oarlock.sync.budgets")
+    package = Path(oarlock.__file__).parent
+    for path in (*(package / adapter).rglob("*.py"), package / "sync/budgets.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             module = node.module if isinstance(node, ast.ImportFrom) else ""
             if module.startswith("oarlock.") and not module.startswith(f"oarlock.{adapter}"):

@@ -20,6 +20,7 @@ NO_REFUSALS = {
     "shortest lease": "a shorter lease is extended",
     "election timeout": "the member does not start",
     "in-flight requests per process to a `shared` member": "further requests wait",
+    "[readers](sqlite.md#readers) of a shared member on SQLite": "further queries wait, or run in the member",
     "time for which a command on SQLite [keeps others waiting](sqlite.md#slow-commands)": "the command fails",
 }
 
