@@ -117,7 +117,7 @@ def test_a_deployment_names_the_commands_that_are_not_repeatable(capsys: Any) ->
 @pytest.mark.parametrize(
     ("new", "message"),
     [
-        (Rigged, r"draw\(\).*has another result"),
+        (Rigged, r"(?s)draw\(\).*has another result.*needs no declaration: pass builds=True"),
         (Dear, r"charge\(\).*leaves other rows in tickets"),
         (Unmigratable, "UNIQUE constraint failed"),
     ],

@@ -121,8 +121,9 @@ def _compare_call(
         raise Finding(
             f"with the new class, command {place}, {difference}",
             [*_describe("old", before), *_describe("new", after)],
-            "During the deployment, it depends on the leader which class runs a call. If the change is "
-            "intended, declare it with `version` and oarlock.machine_version(), or pass builds=True.",
+            "During the deployment, it depends on the leader which class runs a call. An intended change "
+            "needs no declaration: pass builds=True to `storm`, which then does not compare the classes. If "
+            "the old logic must never run after the new one, raise the class's `version` instead.",
         )
 
 
