@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import oarlock
+from oarlock.machine.values.calls import encode_call
 from oarlock.sim import storm
 from tests.library.deployment import test_deployment
 from tests.library.deployment.test_deployment import Shops
@@ -95,6 +96,75 @@ async def test_an_argument_with_a_new_meaning_does_not_reach_the_other_version(s
     with pytest.raises(oarlock.WrongVersion, match="would take the argument 'euros' as 'cents'"):
         await shops["c"].submit(Till.pay, 1)
     assert await shops["c"].query(Till.euros) == 0
+
+
+class Tank(oarlock.SqliteMachine):
+    schema = "create table refills (amount integer)"
+
+    @oarlock.command
+    def refill(self, litres: int) -> None:
+        self.db.execute("insert into refills values (?)", (litres,))
+
+    @oarlock.query
+    def above(self, litres: int = 0) -> int:
+        return self.db.execute("select count(*) from refills where amount > ?", (litres,)).fetchone()[0]
+
+
+class MetricTank(Tank, version=2):
+    @oarlock.upgrade(to=2)
+    def to_ml(self) -> None:
+        self.db.execute("update refills set amount = 1000 * amount")
+
+    @oarlock.command
+    def refill(self, ml: int) -> None:
+        self.db.execute("insert into refills values (?)", (ml,))
+
+    @oarlock.query
+    def above(self, ml: int = 0) -> int:
+        return self.db.execute("select count(*) from refills where amount > ?", (ml,)).fetchone()[0]
+
+
+@pytest.mark.parametrize("options", [{"build": None}, {}], ids=["default", "named"])
+async def test_the_same_code_in_another_version_does_not_take_a_renamed_argument(
+    shops: Shops, options: dict[str, Any]
+) -> None:
+    await shops.start("abc", Tank, **options)
+    await shops.deploy("a", MetricTank, **options)
+    canary = shops["a"]
+    await until(lambda: canary.health().refuses == ("above", "refill"))
+    async with oarlock.connect(MetricTank, shops.serve["b"], request_timeout=PATIENCE) as client:
+        for caller in (canary, client):
+            with pytest.raises(oarlock.WrongVersion, match="'ml' as 'litres'"):
+                await caller.submit(MetricTank.refill, ml=2000)
+            with pytest.raises(oarlock.WrongVersion, match="'ml' as 'litres'"):
+                await caller.query(MetricTank.above, ml=2000)
+            assert await caller.query(MetricTank.above) == 0
+
+
+async def test_a_forwarded_command_can_pass_the_others_of_its_caller(shops: Shops) -> None:
+    await shops.start("abc", Till, build=None)
+    await shops.deploy("a", CentsTill, build=None)
+    for name in "bc":  # A renewal leaves its caller's line, like a retry that already has an outcome.
+        admission = admission_of(shops[name])
+        admission._renewals = {*admission._renewals, "pay"}
+    await shops["a"].submit(Till.pay, 1)
+    assert await shops["a"].query(Till.euros) == 1
+
+
+async def test_a_timeout_after_a_wait_in_line_names_the_whole_time(shops: Shops) -> None:
+    await shops.start("abc", Till, build=False)
+    await shops["a"].submit(Till.pay, 1)
+    for name in "bc":
+        await shops.stop(name)
+    admission = admission_of(shops["a"])
+    admission.is_open = False
+    asyncio.get_running_loop().call_later(0.1, setattr, admission, "is_open", True)
+    with pytest.raises(oarlock.RequestTimeout, match=r"no answer within 0\.5 s"):
+        await admission.submit(encode_call(Till.pay, (1,), {}, Till()), bytes, 0.5)
+
+
+def admission_of(replica: Any) -> Any:
+    return replica._access.frontend.admission
 
 
 def test_storm_warns_of_an_argument_with_a_new_meaning(recwarn: pytest.WarningsRecorder) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 import oarlock
 from oarlock.library.remote import schema_guard
@@ -28,6 +29,30 @@ def test_an_argument_with_another_name_on_the_member_is_reported_once(
         call = encode_call(Old.pay, arguments, {}, Old())
         assert guard.translate_call(call, member, writes=True) == call
         assert caplog.text.count("'discount' of pay as 'tip'") == warnings
+
+
+def test_another_version_only_refuses_a_renamed_parameter_that_is_passed(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    class Old(oarlock.StateMachine):
+        @oarlock.command
+        def refill(self, litres: int = 0) -> None: ...
+
+    class New(oarlock.StateMachine):
+        @oarlock.command
+        def refill(self, ml: int = 0) -> None: ...
+
+    own, member = Interface(Old()), Interface(New()).describe()
+    guard = SchemaGuard(own.checksum, own.describe, 2, is_member=True)
+    without, call = (encode_call(Old.refill, each, {}, Old()) for each in ((), (2,)))
+    for version in (1, 3):
+        assert guard.translate_call(without, replace(member, version=version), writes=True) == without
+        with pytest.raises(oarlock.WrongVersion, match="'litres' as 'ml'") as caught:
+            guard.translate_call(call, replace(member, version=version), writes=True)
+        assert caught.value.is_outdated == (version == 3)
+    assert guard.translate_call(call, replace(member, version=2), writes=True) == call
+    assert "Complete the deployment" in caplog.text
+    assert "client" not in caplog.text
 
 
 @pytest.mark.parametrize("exception", [KeyError, ValueError])

@@ -73,6 +73,9 @@ EDITS = {
         "pay:both",
         "pay:both",
     ),
+    "renamed parameter": (("limit: int", "most: int"), "", "unpaid:both"),
+    "widened field": (("cents: int", "cents: float"), "bill:both", "bill:new"),  # Forwarded, 3.0 passes.
+    "field with both types": (("cents: int", "cents: int | float"), "bill:new", "bill:new"),
     "optional field": (("# order", "rush: bool = False"), "bill:new", "bill:new"),
     "retyped field": (("cents: int", "cents: list[int]"), "bill:both", "bill:both"),
     "validator": (("# order", VALIDATOR), "bill:old", "bill:old"),

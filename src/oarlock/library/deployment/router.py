@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -34,7 +34,6 @@ from oarlock.library.remote.interface import interface_checksum
 from oarlock.library.remote.messages import NextChange, Query, Request, Wait, WaitForLeader, decode_change
 from oarlock.library.remote.protocol.seen import Seen
 from oarlock.library.remote.schema_guard import SchemaGuard
-from oarlock.library.serving.connection import Connection
 from oarlock.library.serving.replies import Continuation, Reply, Ticket
 from oarlock.library.serving.routing import Attempt, Detour, Route, is_void
 from oarlock.machine.adapter import MachineAdapter
@@ -107,7 +106,8 @@ class Router:
         self._roster, self._runtime, self._machine, self._tunnels = roster, roster.runtime, machine, tunnels
         self.obstacle, self._awaits_first_build = obstacle, awaits_first_build
         self._clock = asyncio.get_running_loop().time
-        self._seen = Seen(SchemaGuard(interface_checksum(machine.commands), machine.commands.describe))
+        checksum, describe_class = interface_checksum(machine.commands), machine.commands.describe
+        self._seen = Seen(SchemaGuard(checksum, describe_class, machine.code_version, is_member=True))
         self._link: PeerLink | None = None
         self.wake: Callable[[], None] = lambda: None
         self._route: Route = 0
@@ -225,8 +225,7 @@ class Router:
             entry = with_stamp(entry, stamp) or encode_decoded(call)
         if not ticket.forwards:  # The member that has forwarded it repeats it.
             if ticket.is_stamped and self._machine.logs_statements:
-                tunnel = cast(Connection, ticket.caller).transport
-                entry = with_forwarder(call, tunnel.get_extra_info("member"))
+                entry = with_forwarder(call, ticket.forwarder)
             return call, entry, ticket.reply
         self._take_off(ticket, stamp)
         return call, entry, _Flight(self, ticket, stamp, repeat)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import MethodType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -25,6 +25,10 @@ from oarlock.machine.evolution.nodes import ClassSchema
 from oarlock.machine.parts import by_prefix, parts_by_path
 from oarlock.machine.ports import Machine
 from oarlock.machine.values.calls import spec_of
+from oarlock.machine.versions import declared_by
+
+if TYPE_CHECKING:
+    from oarlock.machine.adapter import MachineAdapter
 
 _STRUCTURES_CHECKSUM = checksum(f"the named structures of Oarlock {__version__}")
 """The release determines their methods, so a client need not describe them all to recognize them."""
@@ -34,6 +38,14 @@ def interface_checksum(commands: CommandTable) -> int:
     """Return a member's counterpart of `Interface.checksum`."""
     is_ready = type(commands.machines[""]) is Structures
     return _STRUCTURES_CHECKSUM if is_ready else checksum(commands.describe())
+
+
+def schema_for_callers(machine: MachineAdapter) -> ClassSchema:
+    """Return what a member tells a `SchemaGuard` about its class."""
+    schema = machine.schema
+    return (
+        schema if machine.executor is None else msgspec.structs.replace(schema, version=machine.code_version)
+    )
 
 
 class Interface:
@@ -46,6 +58,7 @@ class Interface:
         machine: The `StateMachine` whose methods the calls name.
         machines: That machine, its parts and the locks, by the prefix of their methods' names.
         checksum: Identifies the methods. A member that reports the same one needs no translation.
+        version: The version that the class declares.
 
     Raises:
         UsageError: The declarations contradict each other, or a parameter cannot be stored.
@@ -59,7 +72,7 @@ class Interface:
         self._parts = parts_by_path(self.machine)
         self.parts: Sequence[Any] = list(self._parts.values())
         self.extensions = Extensions(self.machine)
-        self._label = type(served).__name__
+        self._label, self.version = type(served).__name__, declared_by(type(self.machine)).version
         self._table: CommandTable | None = None
         self._found: dict[str, BoundCommand] = {}
         self._methods: dict[str, tuple[Callable[..., Any], Any]] = {}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from oarlock.machine.evolution.compatibility import Problem, mismatches
 from oarlock.machine.evolution.implied_queries import result_types
 from oarlock.machine.evolution.nodes import ClassSchema, Node, Types, Untranslatable, is_listed
 from oarlock.machine.evolution.other_versions import translated_shape
+from oarlock.machine.evolution.parameter_names import check_names_across, other_names
 from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.evolution.unreadable import why_unreadable
 from oarlock.machine.values.calls import Call, decode_call, encode_decoded
@@ -30,6 +32,18 @@ _log = logging.getLogger("oarlock.library")
 
 _DIGESTS_MAX = 1024
 _REPORTS_MAX = 100
+
+
+class _Words(NamedTuple):
+    """What the messages call the two sides, and what they advise."""
+
+    own: str
+    other: str
+    remedy: str
+
+
+_CLIENT = _Words("this client", "the member", "Complete the deployment, or update the client")
+_MEMBER = _Words("this member", "the executing member", "Complete the deployment, or roll it back")
 
 
 class _Member:
@@ -51,10 +65,15 @@ class SchemaGuard:
     Args:
         checksum: Identifies the client's methods. A member with the same one needs no checks.
         describe: Returns the client's schema. It is only called for a member with another checksum.
+        version: The version of the client's class, or 0 if it is unknown.
+        is_member: Whether the client is a member that stands by, and forwards its calls.
     """
 
-    def __init__(self, checksum: int, describe: Callable[[], ClassSchema]) -> None:
-        self.checksum = checksum
+    def __init__(
+        self, checksum: int, describe: Callable[[], ClassSchema], version: int = 0, *, is_member: bool = False
+    ) -> None:
+        self.checksum, self._version = checksum, version
+        self._words = _MEMBER if is_member else _CLIENT
         self._describe = describe
         self._described: ClassSchema | None = None
         self._dropped: dict[str, str] = {}
@@ -96,12 +115,12 @@ class SchemaGuard:
         if ours is None or theirs is None or ours == theirs:
             return data
         whole, call = call, standing_for(call, call_without_defaults(call, theirs, ours))
-        arguments = encode_value(call.arguments)
+        arguments, words = encode_value(call.arguments), self._words
         for label, field in self._dropped.items() if writes else ():
             if any(each.label == label for each in mismatches(arguments, _without_fields(ours, label))):
                 raise WrongVersion(
-                    f"this call of {call.name} could erase the field {field!r}, which this client has read "
-                    f"but its class {label} does not have: update the client",
+                    f"this call of {call.name} could erase the field {field!r}, which {words.own} has read "
+                    f"but its class {label} does not have. {words.remedy}",
                     is_outdated=True,
                 )
         translations = self._member(member).calls
@@ -112,11 +131,13 @@ class SchemaGuard:
             translated = _translated(call, arguments, translations[call.name])
         except Untranslatable as error:
             raise WrongVersion(
-                f"the member's class would misread this call of {call.name}: {error}", is_outdated=True
+                f"{words.other}'s class would misread this call of {call.name}: {error}", is_outdated=True
             ) from None
         if not writes:
-            _check_query(translated, translations[call.name], member)
-        self._note_other_names(call, theirs, ours)
+            _check_query(translated, translations[call.name], member, words)
+        names = other_names(theirs, ours, len(call.arguments))
+        check_names_across(member.version or 0, self._version, call.name, names)
+        self._note_other_names(call.name, names)
         if call.shape:
             return encode_decoded(replace(translated, shape=translated_shape(theirs)))
         return data if call is whole else encode_decoded(call)
@@ -131,8 +152,8 @@ class SchemaGuard:
             known[name] = why_unreadable(ours, theirs)
         if known[name]:
             raise WrongVersion(
-                f"this call of {name} was not executed, because its caller cannot read the result of the "
-                f"member's code: {known[name]}. Complete the deployment, or update the client"
+                f"this call of {name} was not executed, because its caller cannot read the result of "
+                f"{self._words.other}'s code: {known[name]}. {self._words.remedy}"
             )
 
     def translate_result(self, data: bytes, result: bytes, member: ClassSchema) -> bytes:
@@ -149,7 +170,7 @@ class SchemaGuard:
         try:
             translated, details = translation.rewrite(plain, details)
         except Untranslatable as error:
-            text = f"{name} ran, but this client would misread its result: {error}"
+            text = f"{name} ran, but {self._words.own} would misread its result: {error}"
             raise UnreadableResult(text, plain) from None
         for each in translation.dropped(translated):
             self._note_dropped(name, each.label, each.field)
@@ -172,15 +193,15 @@ class SchemaGuard:
         otherwise = bytes(len(known)) if translation.is_needed else known
         return self._member(member).digests.get((digest(data), known), otherwise)
 
-    def _note_other_names(self, call: Call, theirs: Types, ours: Types) -> None:
+    def _note_other_names(self, method: str, names: list[tuple[str, str]]) -> None:
         """Warn of a parameter that may be replaced. Only the member's code could tell that from a rename."""
-        for name, meant in zip(theirs[0].names, ours[0].names[: len(call.arguments)], strict=False):
-            if name != meant and (call.name, meant) not in self._reported:
-                self._reported.add((call.name, meant))
+        for meant, name in names:
+            if (method, meant) not in self._reported:
+                self._reported.add((method, meant))
                 _log.warning(
-                    "the member's class takes the argument %r of %s as %.100r: unless that parameter was "
-                    "only renamed, it gets a wrong value. Update the client",
-                    *(meant, call.name, name),
+                    "%s's class takes the argument %r of %s as %.100r: unless that parameter was only "
+                    "renamed, it gets a wrong value. %s",
+                    *(self._words.other, meant, method, name, self._words.remedy),
                 )
 
     def _note_dropped(self, name: str, label: str, field: str) -> None:
@@ -188,9 +209,8 @@ class SchemaGuard:
         if (label, field) not in self._reported and len(self._reported) < _REPORTS_MAX:
             self._reported.add((label, field))
             _log.warning(
-                "a result of %s has the field %.100r, which this client's class %s lacks and ignores: update "
-                "the client",
-                *(name, field, label),
+                "a result of %s has the field %.100r, which %s's class %s lacks and ignores. %s",
+                *(name, field, self._words.own, label, self._words.remedy),
             )
 
     def _for_results(self, name: str, member: ClassSchema) -> Translation | None:
@@ -215,7 +235,7 @@ def _check_parameters(arguments: bytes, theirs: Types, ours: Types) -> None:
             raise Untranslatable(each.text)
 
 
-def _check_query(call: Call, translation: Translation, member: ClassSchema) -> None:
+def _check_query(call: Call, translation: Translation, member: ClassSchema, words: _Words) -> None:
     """Raise `WrongVersion` if a query has a value that the member lacks. It only checks commands for that."""
     theirs, problem = member.parameters[call.name][0], ""
     if not len(theirs.required) <= len(call.arguments) <= len(theirs.names):
@@ -226,8 +246,7 @@ def _check_query(call: Call, translation: Translation, member: ClassSchema) -> N
         problem = next((each.text for each in lost), "")
     if problem:
         raise WrongVersion(
-            f"the member's class cannot answer this call of {call.name}: {problem}. Complete the deployment, "
-            "or update the client"
+            f"{words.other}'s class cannot answer this call of {call.name}: {problem}. {words.remedy}"
         )
 
 

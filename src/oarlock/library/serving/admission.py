@@ -24,6 +24,7 @@ from oarlock.host.timeouts import wait_for
 from oarlock.library.access import Decode
 from oarlock.library.builds.tracker import describe
 from oarlock.library.connections import why_still_starting
+from oarlock.library.exactly_once import timeout_of
 from oarlock.library.serving.call_meter import IN_BULK, CallMeter
 from oarlock.library.serving.disk_limit import DiskLimit
 from oarlock.library.serving.overload import Overload, refusal, renewals_in
@@ -143,6 +144,10 @@ class Admission:
             result = await reply.outcome()
         except BaseException as error:
             self._meter.record(ticket.call.name, began, error)
+            if type(error) is RequestTimeout and error.seconds < ticket.timeout <= ticket.attempt:
+                # The step that has timed out only had the rest of the caller's time.
+                is_slow, why = error.code == "slow_link", error._why
+                raise timeout_of(ticket.timeout, error.outcome_unknown, in_transit=is_slow, why=why) from None
             raise
         self._meter.record(ticket.call.name, began)
         return result

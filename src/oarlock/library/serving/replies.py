@@ -12,6 +12,7 @@ import msgspec
 from oarlock.library.access import Decode
 from oarlock.machine.values.calls import Call
 from oarlock.raft import Term
+from oarlock.raft.types import NOBODY, NodeId
 from oarlock.runtime.proposals import ANY, settle
 
 Continuation = Callable[[], Awaitable[bytes]]
@@ -38,7 +39,7 @@ class Ticket(msgspec.Struct, eq=False):
     timeout: float
     reply: Reply
     caller: object = None
-    """Identifies the commands that keep their order: those of a connection, or of this process."""
+    """Identifies the commands that keep their order. It is only a key, which `Admission` may replace."""
     forwards: bool = True
     """False if another member has forwarded the command, which then goes no further."""
     is_checked: bool = False
@@ -51,6 +52,8 @@ class Ticket(msgspec.Struct, eq=False):
     """Whether its session has made an earlier attempt, which may have been lost."""
     only_in: Term = ANY
     """The term in which this member leads, if the command is for no other: see `Proposer.start_local`."""
+    forwarder: NodeId = NOBODY
+    """The member that has forwarded the command, if any."""
     number: int = 0
     deadline: float = 0.0
     obstacle: str = ""

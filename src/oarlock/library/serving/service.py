@@ -20,6 +20,7 @@ from oarlock.errors import (
 )
 from oarlock.host.timeouts import wait_for
 from oarlock.library.methods import PreparedQuery
+from oarlock.library.remote.interface import schema_for_callers
 from oarlock.library.remote.messages import (
     AdminRequest,
     ChangeMembership,
@@ -162,6 +163,8 @@ class Service(Acceptor):
             call, request.call, timeout, pending, connection, self.forwards, connection.has_same_code
         )
         ticket.is_retry = request.is_retry
+        if not self.forwards:
+            ticket.forwarder = connection.transport.get_extra_info("member")
         if request.patience > timeout:  # A second attempt would lose its place in line.
             ticket.timeout, ticket.attempt = min(request.patience, _TIMEOUT_MAX), timeout
         is_behind = self._machine.applied_index < request.after
@@ -320,7 +323,7 @@ class Service(Acceptor):
                 self._check_includes(connection, after)
                 return b""
             case GetSchema():
-                return encode(frontend.machine.schema)
+                return encode(schema_for_callers(frontend.machine))
             case EncodeCall(name, args, kwargs):
                 bytes_max = frontend.runtime.limits.batch_bytes_max
                 return encode(frontend.reads.methods.call_from_json(name, args, kwargs, bytes_max))

@@ -20,6 +20,7 @@ from oarlock.host.descriptors import open_files_max
 from oarlock.host.forks import keep_from_children
 from oarlock.library.access import ClusterView
 from oarlock.library.member.local import LocalAccess
+from oarlock.library.remote.interface import schema_for_callers
 from oarlock.library.remote.messages import HEARTBEAT_SECONDS, VERSION, Listen, ListenerRequest, encode, frame
 from oarlock.library.serving.connection import Connection
 from oarlock.library.serving.listener import OPTIONAL_SESSIONS_BELOW
@@ -184,7 +185,7 @@ class SharedService(Service):
             return self._access.feed.listen().last.to_bytes(8)
         batch = await self._access.feed.read(request.after, timeout)
         if batch.records and request.interface != self.frontend.interface_checksum:
-            batch = replace(batch, schema=self.frontend.machine.schema)
+            batch = replace(batch, schema=schema_for_callers(self.frontend.machine))
         return encode(batch)
 
     def should_report(self, error: BaseException) -> bool:

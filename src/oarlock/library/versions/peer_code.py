@@ -115,6 +115,7 @@ class PeerCode:
             details,
             self._runtime.stands_by,
             self._bodies if self._bodies and has_other_schema else msgspec.UNSET,
+            self._machine.code_version,
         )
 
     def _receive(self, sender: NodeId, report: CodeReport) -> None:

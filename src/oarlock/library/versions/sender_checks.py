@@ -13,6 +13,7 @@ from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.encoding.pydantic_models import encode_value
 from oarlock.machine.evolution.compatibility import Problem, mismatches
 from oarlock.machine.evolution.nodes import ClassSchema, Types, Untranslatable
+from oarlock.machine.evolution.parameter_names import other_names
 from oarlock.machine.evolution.translation import Translation
 from oarlock.machine.values.calls import Call
 from oarlock.machine.values.results import split_result
@@ -41,6 +42,8 @@ class CodeReport(msgspec.Struct, frozen=True, tag="code"):
     """Whether the sender is only halted because another build is in force."""
     bodies: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
     """The sender's `Survey.bodies`, if it has a database, and the receiver has another schema."""
+    version: int = 0
+    """The version of the sender's class, or 0 if it does not tell."""
 
 
 class SenderChecks:
@@ -69,9 +72,20 @@ class SenderChecks:
         own, known, names = self._machine.schema, self._refused, set[str]()
         for member in members:
             if member not in known:
-                known[member] = [*refused_methods(own, self._schemas.get(member, own))]
+                theirs = self._schemas.get(member, own)
+                known[member] = [*refused_methods(own, theirs)]
+                if self._has_other_tables(member):
+                    shared = own.parameters.keys() & theirs.parameters.keys()
+                    known[member] += (
+                        each for each in shared if other_names(theirs.parameters[each], own.parameters[each])
+                    )
             names.update(known[member])
         return tuple(sorted(names))
+
+    def _has_other_tables(self, member: NodeId) -> bool:
+        """Whether a member is known to have another version of this class on SQLite."""
+        report, machine = self._reports.get(member), self._machine
+        return bool(machine.executor and report and report.version not in (0, machine.code_version))
 
     def check_sender(self, member: NodeId, call: Call) -> None:
         """Raise `WrongVersion` if this leader would misread the arguments of a member's call. Thread-safe.
@@ -95,9 +109,9 @@ class SenderChecks:
         ours, theirs = own.parameters.get(command), self._schemas.get(member, own).parameters.get(command)
         if not (ours and theirs):
             return
-        for name, meant in zip(ours[0].names, theirs[0].names[:count], strict=False):
-            # With the same code around it, a parameter with another name has only been renamed.
-            if name != meant and self._has_other_body(member, command):
+        for meant, name in other_names(ours, theirs, count):
+            # With the same code and the same tables, the parameter has only been renamed.
+            if self._has_other_body(member, command):
                 raise WrongVersion(
                     f"{command} was edited, and would take the argument {meant!r} as {name!r}. Complete "
                     "the deployment, or roll it back"

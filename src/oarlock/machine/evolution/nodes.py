@@ -96,6 +96,8 @@ class ClassSchema(msgspec.Struct, frozen=True):
     """The parts, fields and enum members of the state: see `state_names.names_in`."""
     validated: list[str] = []
     """The commands that may reject arguments of the right types: see `Schema.validates`."""
+    version: int | msgspec.UnsetType = msgspec.UNSET
+    """The version of a class on SQLite. Only callers get it, so it is in no checksum and in no file."""
 
 
 class Untranslatable(ValueError):

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import UsageError, WrongVersion
 from oarlock.library.methods import Methods
+from oarlock.library.remote.interface import schema_for_callers
 from oarlock.library.remote.messages import decode_schema, encode
 from oarlock.library.remote.schema_guard import SchemaGuard
 from oarlock.library.versions import code_rules
@@ -49,8 +50,8 @@ _FOR_CALLS = {
     (_NEW,): "first the new class, while your program makes no such calls yet; then the code that makes them",
     (_OLD,): "first a program that no longer makes such calls, with the old class; then the new class",
     (_NEW, _OLD): (
-        "first a class that accepts both forms of the call, as with a default or a second method, while your "
-        "program still makes the old calls; then the code that makes the new ones"
+        "first a class that accepts both forms of the call, as with a default, a union like `int | float` or "
+        "a second method, while your program still makes the old calls; then the code that makes the new ones"
     ),
 }
 
@@ -60,6 +61,8 @@ class _Refusal(NamedTuple):
     """The class of the member that has the caller."""
     text: str
     is_of_result: bool = False
+    includes_old_calls: bool = False
+    """Whether the new class also fails with the calls that the program has made so far."""
 
 
 class _Target(NamedTuple):
@@ -122,7 +125,8 @@ def _warning(name: str, refusals: list[_Refusal]) -> str:
     lines = [f"Calls of {name} can fail during this deployment."]
     lines += [f"- On a member with the {each.caller} class, {each.text}" for each in refusals]
     callers = tuple(each.caller for each in refusals if not each.is_of_result)
-    steps = [_FOR_CALLS[callers]] if callers else []
+    is_inevitable = any(each.includes_old_calls for each in refusals)
+    steps = [_FOR_CALLS[(_NEW, _OLD) if is_inevitable else callers]] if callers else []
     steps += [_FOR_RESULTS] if len(callers) < len(refusals) else []
     return "\n".join([*lines, *(f"Two deployments avoid that: {each}." for each in steps)])
 
@@ -134,7 +138,9 @@ class _Way(ABC):
         self._label, self._caller, self._other = label, caller, other
         self._ours, self._theirs = _targets(caller), _targets(other)
         # An announcement lacks what only the process with the class knows.
-        self._announced, self._heard = (decode_schema(encode(each.schema)) for each in (caller, other))
+        self._announced, self._heard = (
+            decode_schema(encode(schema_for_callers(each))) for each in (caller, other)
+        )
 
     def _travels(self, target: _Target) -> bool:
         """Whether the other class gets the calls of a method."""
@@ -172,7 +178,24 @@ class _Way(ABC):
             if results[name]:
                 yield shown, _Refusal(self._label, results[name], is_of_result=True)
             if problem := self._call_problem(name, target, own, rng):
-                yield shown, _Refusal(self._label, problem)
+                includes_old_calls = self._label == _NEW and self._fails_old_calls(name, target, rng)
+                yield shown, _Refusal(self._label, problem, includes_old_calls=includes_old_calls)
+
+    def _fails_old_calls(self, name: str, target: _Target, rng: random.Random) -> bool:
+        """Whether this class turns a call of the other into one that the other refuses, as 3 into 3.0."""
+        if (other := self._theirs.get(name)) is None:
+            return False
+        for _, data in _calls(other, [], rng):
+            try:
+                arguments = tuple(target.spec.arguments_of(decode_call(data)))
+                data = target.spec.encode(target.prefix, *target.spec.split(arguments))
+            except UsageError:
+                continue  # The way in the other direction reports that.
+            try:
+                self._send(target, data)
+            except UsageError, WrongVersion:
+                return True
+        return False
 
     def _result_problem(self, name: str, target: _Target, rng: random.Random) -> str:
         if (other := self._theirs.get(name)) is None or other.spec.result_types == target.spec.result_types:
@@ -233,7 +256,8 @@ class _Forwarding(_Way):
         self._leader = None
         if is_automatic and other.executor is not None:
             self._leader = self._checks_of_leader(survey_code(caller), survey_code(other))
-        self._guard, self._queries = SchemaGuard(0, caller.commands.describe), Methods(other)
+        self._guard = SchemaGuard(0, caller.commands.describe, caller.code_version, is_member=True)
+        self._queries = Methods(other)
         self._parameters = replace(self._heard, results={})
         """What `_send` goes by. A result is `_receive`'s business, and has another remedy."""
 
