@@ -126,9 +126,9 @@ async def test_a_cached_read_includes_an_own_write_whose_result_was_unreadable(m
         pair = msgspec.defstruct("Pair", [(each, int) for each in fields], array_like=True)
 
         def add(self):
-            return pair(self.hits.add("a"), 0)
+            return [pair(self.hits.add("a"), 0)]
 
-        add.__annotations__ = {"return": pair}
+        add.__annotations__ = {"return": list[pair]}  # An empty list is readable, so the call is not refused.
         return type("Office", (Office,), {"add": oarlock.command(add)})
 
     await members.start(kind=swapping("a", "b"))
