@@ -30,7 +30,7 @@ RELEASED = """
     sim.figures.election.NoLeader sim.machine_tests.execution_history.Finding
     sim.machine_tests.storm.StormFailed transport.joining.AddressTaken machine.snapshots.methods.UnknownField
     runtime.applier.StandsBy library.backup_store.places.StoreFailure library.consistency.past.NeedsClass
-    machine.executed.entries.Diverged
+    machine.executed.entries.Diverged library.backup.pieces.DamagedPiece
 """
 """The names on the wire. Add new ones here, but never change one."""
 FIND = known_to([oarlock.StateMachine()])

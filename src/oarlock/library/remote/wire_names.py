@@ -26,6 +26,7 @@ _NAMES_BY_MODULE = {
         RequestError RequestTimeout ResultTooLarge Retry SessionExpired SnapshotUnavailable Stopped
         StorageError UsageError WireError WrongVersion
     """,
+    "oarlock.library.backup.pieces": "DamagedPiece",
     "oarlock.library.backup_store.places": "StoreFailure",
     "oarlock.library.consistency.code_rules": "ReplayDiffers",
     "oarlock.library.consistency.past": "NeedsClass",
