@@ -343,17 +343,20 @@ async def test_probes_doctor_and_metrics_name_a_long_command(
     assert replica.health()
 
 
-async def test_an_upgrade_has_no_limit_and_waiting_callers_hear_of_it(cluster: Cluster) -> None:
-    old = await cluster.start(Shop)
+@pytest.mark.parametrize(("build", "rehearsals"), [(None, 1), (False, 0)])
+async def test_an_upgrade_has_no_limit_and_waiting_callers_hear_of_it(
+    cluster: Cluster, build: bool | None, rehearsals: int
+) -> None:
+    old = await cluster.start(Shop, build=build)
     await old.wait_for_leader()
     await old.close()
-    replica = await cluster.start(MigratedShop, limits=LIMITS)
+    replica = await cluster.start(MigratedShop, limits=LIMITS, build=build)
     await until(lambda: runs)
     with pytest.raises(oarlock.RequestTimeout, match="a migration is running"):
         await replica.within(1.0).submit(Shop.order, "during")
     may_end.set()
     await until(lambda: replica.status().machine.version == 2)
-    assert runs == ["upgrade"]
+    assert runs == ["upgrade"] * (rehearsals + 1)
 
 
 @pytest.mark.parametrize("how", ["sql", "search", PYTHON])

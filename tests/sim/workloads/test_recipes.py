@@ -51,8 +51,8 @@ BUGS = {
     ),
     "locks stay held": (
         ReplicaLock._release_lost,
-        "self._is_restored",
-        "False",
+        "await self._leave(",
+        "float(",
         RESTORE,
         "cannot be acquired",
     ),
