@@ -150,10 +150,12 @@ async def test_reads_watches_and_changes_show_the_stock(reader: Reader, setup: S
         following = asyncio.create_task(reader.run(follow, show=reloaded.append, last_index=0))
         await until(lambda: reloaded[:1] == [4])  # Nobody had listened, so there is a gap.
         await replica.submit(inventory.take, "oar", 1)
-        await until(lambda: reloaded[-1] == 3 if setup.standby else "oar 3\n" in capsys.readouterr().out)
+        has_gaps = setup.standby and not setup.sqlite
+        await until(lambda: reloaded[-1] == 3 if has_gaps else "oar 3\n" in capsys.readouterr().out)
         following.cancel()
 
 
+@pytest.mark.not_with("build", "shared")  # Those setups expect the example to be a class of objects.
 async def test_a_watch_with_a_topic_follows_its_tenant(reader: Reader) -> None:
     reader.define(examples("guide/library/read-and-watch")[1])
     meter = reader.names["Meter"]

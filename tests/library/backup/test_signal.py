@@ -116,16 +116,17 @@ async def test_two_of_three_restored_members_write_backups(fleet, shelf, hasty, 
 
 @pytest.mark.parametrize("later_backups", [0, 1, 3])
 async def test_four_of_five_new_members_write_backups(fleet, shelf, hasty, later_backups):
-    fleet.initial = "abcde"
-    await fleet.start("bcde", backups=shelf())
+    fleet.initial, is_pruned = "abcde", later_backups == 3
+    backups = shelf(keep=2 if is_pruned else 10)
+    await fleet.start("bcde", backups=backups)
     first = await shelf.gets(value := await add(fleet["b"]))
     assert not fleet["b"].status().history.id
     if later_backups:
-        await fleet.start("a", backups=shelf())
+        await fleet.start("a", backups=backups)
         await until(lambda: all(each.status().history.id for each in fleet.members.values()))
     for _ in range(later_backups):
         await shelf.gets(value := await add(fleet["a"]))
-    await until(lambda: first.exists() == (later_backups < 3))
+    await until(lambda: first.exists() != is_pruned)
     await until(lambda: not any(map(gauge, fleet.members.values())))
     await comes_back_with(fleet, shelf, value)
 

@@ -10,10 +10,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.machine.encoding.bounded_encoding import bounded, encode_within
+from oarlock.machine.encoding.codec import was_interrupted
 from oarlock.machine.encoding.pydantic_models import fields_of, written_names
 
 _SLACK = 2
@@ -50,13 +52,17 @@ def is_far_beyond(value: Any, bytes_max: int, may_shrink: bool) -> bool:
     """
     bound = _SLACK * bytes_max
     try:
-        if _encode_roughly(value, bound) is not None:
-            return False
-        return not may_shrink or encode_within(value, bound, _serialized_fields) is None
-    except MemoryError:
-        raise
-    except Exception:  # The gate knows more types, and has better errors for the others.
+        return _exceeds(bound, may_shrink, value)
+    except Exception as error:
+        if isinstance(error, MemoryError) or was_interrupted(partial(_exceeds, bound, may_shrink), value):
+            raise
+        return False  # The gate knows more types, and has better errors for the others.
+
+
+def _exceeds(bound: int, may_shrink: bool, value: Any) -> bool:
+    if _encode_roughly(value, bound) is not None:
         return False
+    return not may_shrink or encode_within(value, bound, _serialized_fields) is None
 
 
 def check_arguments(
