@@ -25,6 +25,8 @@ ELSEWHERE = (
     "node/force_flag.py",
     "host/concurrency/background.py",
     "host/advice.py",
+    "library/backup/roll_forward.py",
+    "library/member/sql_requests.py",
     "library/past/past.py",
     "ready/dashboard/",
     "ready/stuck_queues.py",
