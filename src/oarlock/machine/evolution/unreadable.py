@@ -86,8 +86,9 @@ class _Search:
             read = read | ({bytes} if node.kind == "str" else _COERCED)
         if written and read and written.isdisjoint(read) and not _has_converter(node, ""):
             return f"{meant.label or meant.kind} is not of the type {node.label or node.kind}"
-        if meant.kind != node.kind or not meant.inner:
-            return ""
+        return self._items(meant, node, coerces) if meant.kind == node.kind and meant.inner else ""
+
+    def _items(self, meant: Node, node: Node, coerces: bool) -> str:
         if meant.kind == "tuple" and len(meant.inner) != len(node.inner):
             return f"a tuple has {len(node.inner)} items, not {len(meant.inner)}"
         if meant.kind != "tuple" and not self._unless_empty:
