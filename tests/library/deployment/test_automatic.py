@@ -188,13 +188,17 @@ async def test_a_remote_client_learns_that_calls_wait_for_the_previous_code(shop
         await crash(shops, "c")
         await shops.start("b", edited, build=None, waits=False)
         await until(lambda: all("has to run once more" in each.health().reason for each in shops.values()))
-        async with oarlock.connect(edited, [shops.serve[name] for name in "abc"]) as later:
+        # It is not started, because that fails in the same way once the members have noticed their problem.
+        later = oarlock.connect(edited, [shops.serve[name] for name in "abc"])
+        try:
             calls = [
                 call
                 for each in (shops["a"].within(2), client.within(2), later.within(2))
                 for call in (each.submit(edited.deposit, 100), each.query(edited.read))
             ]
             errors = await asyncio.gather(*calls, return_exceptions=True)
+        finally:
+            await later.close()
     assert [each for each in errors if "the previous code has to run once more" not in str(each)] == []
 
 
