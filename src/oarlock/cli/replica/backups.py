@@ -242,11 +242,8 @@ def _restore(
             check = partial(check_hosts, config, own)
             if store is None or not own.initial_cluster:
                 newest = store and store.catalog().newest()
-                check(
-                    (
-                        store.open(newest.name) if store and newest else open_backup(file)
-                    ).snapshot.configuration
-                )
+                backup = store.open(newest.name) if store and newest else open_backup(file)
+                check(backup.snapshot.configuration)
         initial_cluster, token = initial_cluster or own.initial_cluster, token or own.cluster_token
     if data_dir is None or name is None or initial_cluster is None:
         raise UsageError("give --config with the member's file, or DATA_DIR, --name and --initial-cluster")
@@ -332,8 +329,10 @@ def show_backup(file: Path | str, *, as_json: bool = False) -> bool:
             "clusterToken": token or None,
             "urls": sorted(urls),
         }
-        file_facts = {"index": index, "totalSize": size, "date": date, "build": build}
-        click.echo(json.dumps({**file_facts, **cluster, **({"incomplete": omitted} if omitted else {})}))
+        facts = {"index": index, "totalSize": size, "date": date, "build": build, **cluster}
+        if omitted:
+            facts["incomplete"] = omitted
+        click.echo(json.dumps(facts))
         return True
     click.echo(f"{backup.name}: a snapshot, or a backup of a Replica, with {size} bytes up to index {index}")
     click.echo(f"Date: {date or 'not recorded'}")

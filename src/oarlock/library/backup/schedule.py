@@ -30,11 +30,11 @@ from oarlock.library.backup.sharing import Sharing
 from oarlock.library.backup.shipper import LogShipper
 from oarlock.library.backup.sites import Site
 from oarlock.library.backup.store import BackupStore
+from oarlock.library.backup.turns import in_turn, last_command
 from oarlock.library.backup_file import BackupFile
 from oarlock.library.consistency.checked_machine import CheckedMachine
 from oarlock.library.identity import BootstrapArguments
 from oarlock.library.in_thread import in_thread
-from oarlock.machine.versions import BUILT_IN
 from oarlock.node.history import landmark_at, logged_id
 from oarlock.node.rules import State
 from oarlock.raft import NodeId
@@ -241,14 +241,12 @@ class BackupSchedule:
 
     def _note_if_due(self) -> None:
         adapter = self._machine.adapter
-        last_run = adapter.last_run.copy()  # A worker thread may be applying commands.
-        # A restore ends all locks and sessions, so their renewals are not worth a backup.
-        changes = [index for name, index in last_run.items() if not name.startswith(BUILT_IN)]
+        changes = [last_command(adapter)]
         # A member that stands by cannot compare what it has loaded. A stranger may have loaded an empty
         # state, whose backup would turn off the restore of the real one.
         if self._machine.tracker.is_in_force and not self._is_stranger:
             changes.append(adapter.replaced_at)
-        has_changed, period = max(changes, default=0) > self._covered, self._settings.every
+        has_changed, period = max(changes) > self._covered, self._settings.every
         if self._shipper is not None:
             self._shipper.update()
             if self._shipper.needs_backup:
@@ -313,12 +311,10 @@ class BackupSchedule:
         is_canary = machine.adapter.backend.provisional
         if (is_canary or not runtime.leader_id) and not self._overdue():
             return False
-        members = [runtime.node_id, *filter(runtime.is_connected, runtime.others)]
-        members.sort(key=lambda each: (each == runtime.leader_id, each))  # The leader has the most to do.
         turn = _TURN_TICKS * self._tick
         delay = 0.0 if logged_id(runtime.raft) or self._newest else _HISTORY_SECONDS
         free_since = max(self._due_since + delay, self._heard_at + turn)
-        return monotonic() >= free_since + members.index(runtime.node_id) * turn
+        return monotonic() >= free_since + in_turn(runtime).index(runtime.node_id) * turn
 
     def _history(self) -> int:
         """Return the ID that names this cluster's backups, which may be provisional; 0 if there is none."""

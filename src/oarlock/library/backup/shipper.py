@@ -25,9 +25,9 @@ from oarlock.library.backup.catalog import Listed
 from oarlock.library.backup.log_tail import LogTail
 from oarlock.library.backup.pieces import ListedPiece, folder_of
 from oarlock.library.backup.store import BackupStore
+from oarlock.library.backup.turns import in_turn, last_command
 from oarlock.library.backup.writers import code_number, writer_of
 from oarlock.library.consistency.checked_machine import CheckedMachine
-from oarlock.machine.versions import BUILT_IN
 from oarlock.node.history import landmark_at, landmark_of
 from oarlock.raft import NodeId
 from oarlock.runtime.peer_messages import send, subscribe
@@ -180,16 +180,11 @@ class LogShipper:
         while waiting and waiting[0][0] <= shipped:
             waiting.popleft()
             self._problem = ""  # Another member may have shipped it.
-        changed = max(self._last_command(), self._tail.skipped if self._history else 0)
+        changed = max(last_command(self._machine.adapter), self._tail.skipped if self._history else 0)
         if changed > (waiting[-1][0] if waiting else shipped) and len(waiting) < _WAITING_MAX:
             waiting.append((changed, monotonic()))
         if not self._keeps_entries:
             self._tail.drop(shipped)
-
-    def _last_command(self) -> int:
-        # A restore ends all locks and sessions, so their renewals are not worth a piece.
-        last_run = self._machine.adapter.last_run.copy()  # A worker thread may be applying commands.
-        return max((index for name, index in last_run.items() if not name.startswith(BUILT_IN)), default=0)
 
     async def run(self, tick: float) -> None:
         """Ship the log until cancelled. No failure stops the member."""
@@ -218,10 +213,8 @@ class LogShipper:
         self.update()
         if not self._waiting:
             return False
-        runtime = self._runtime
-        members = [runtime.node_id, *filter(runtime.is_connected, runtime.others)]
-        members.sort(key=lambda each: (each == runtime.leader_id, each))  # The leader has the most to do.
-        place = (members.index(runtime.node_id) / len(members) + self.has_hole) / 2
+        members = in_turn(self._runtime)
+        place = (members.index(self._runtime.node_id) / len(members) + self.has_hole) / 2
         is_filling = self._tail.size > log_tail.BYTES_MAX * (1 + 4 * place) / 8 and not self._keeps_entries
         return is_filling or monotonic() >= self._waiting[0][1] + self._seconds * (1 + _TURNS * place)
 
@@ -272,7 +265,9 @@ class LogShipper:
             if (piece := tail.piece_after(self._reach.index, newest.history, writer)) is None:
                 return
             first, last = piece.entries[0].index, landmark_of(piece.entries[-1])
-            code = code_number(writer, machine.tracker.tenure) if self._last_command() >= first else 0
+            code = (
+                code_number(writer, machine.tracker.tenure) if last_command(machine.adapter) >= first else 0
+            )
             listed = ListedPiece(first, last.index, last.checksum, code, folder_of(newest))
             await self._store.call(self._store.add_piece, listed, piece)
             if newest.history == self._history:

@@ -141,6 +141,7 @@ class BackupStore:
         return BackupFile(self.path_of(name), lambda: cast(File, _Reader(self._thread, name)))
 
     def content_of(self, listed: Listed) -> StoredSnapshot | None:
+        """Return the metadata of a backup, or None if its end is missing or damaged."""
         return footer.stored if (footer := self.footer_of(listed)) else None
 
     def site_of(self, listed: Listed) -> Site:

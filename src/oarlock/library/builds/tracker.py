@@ -115,7 +115,7 @@ class BuildTracker:
         return self.is_rehearsing or (self._needs_own_version() and not self.is_manual)
 
     def _needs_own_version(self) -> bool:
-        """Whether this member's code is kept from an earlier state, which it meets without builds."""
+        """Whether this member's code waits for its upgrades. Without builds, it runs on the earlier state."""
         if self.own.is_automatic:
             return bool(self.tenure.build)
         if self.own.is_of_version and not self.tenure.number:

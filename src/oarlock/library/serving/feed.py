@@ -102,7 +102,7 @@ class CommandFeed:
         return await self._readable_part(recent, recent.after(after))
 
     async def _readable_part(self, recent: RecentCommands, records: list[CommandRecord]) -> CommandBatch:
-        """Return the first of another build's commands, or one gap for many that this class cannot read."""
+        """Return the commands before the first unreadable one, or a gap if there are none."""
         if not records[0].failure:
             return CommandBatch([*takewhile(lambda each: not each.failure, records)])
         await asyncio.sleep(self._gap_at + _GAP_SECONDS - self._loop.time())

@@ -17,8 +17,8 @@ from oarlock.machine.encoding.pydantic_models import encode_value, fields_of
 
 _FIRST_MAX = 1 << 15
 """The largest size of the first buffer. Every call fills it with zeros, also for a small value."""
-_new_tiny_buffer, _new_small_buffer = bytearray(448).copy, bytearray(1 << 13).copy
-"""The first one comes from Python's own allocator. Using only the second costs a small call 3 % more."""
+_SMALL_BYTES = 1 << 13
+_new_small_buffer = bytearray(_SMALL_BYTES).copy
 _END = object()
 """Follows the value, to release the buffer before the encoder truncates it."""
 _FRAME_BYTES = 2
@@ -76,15 +76,12 @@ def encode_within(value: Any, limit: int, read_fields: Callable[[Any], Any] = fi
 def bounded(read_fields: Callable[[Any], Any]) -> Callable[[Any, int], bytes | None]:
     """Return a function like `encode_within`, which takes a fifth of the time for a small value."""
     encode_into = Encoder(enc_hook=read_fields).encode_into
-    new_buffer = _new_tiny_buffer
 
     def encode(value: Any, limit: int) -> bytes | None:
-        nonlocal new_buffer
-        view = memoryview(buffer := new_buffer())
+        view = memoryview(buffer := _new_small_buffer())
         try:
             encode_into(value, buffer)
         except BufferError:
-            new_buffer = _new_small_buffer  # A program that passes larger values usually does so again.
             return encode_within(value, limit, read_fields)
         view.release()
         return take_bytes(buffer) if len(buffer) <= limit else None
